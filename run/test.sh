@@ -44,7 +44,7 @@ source run/machine-lib.sh
 # shellcheck source=run/steps-lib.sh
 source run/steps-lib.sh
 choose_lean_build
-export CHECK_BOUNDS=0 ALL_CLIENTS=0
+export CHECK_BOUNDS=0 ALL_CLIENTS=0 REVOCATION_STEPS=3
 # The same cases in each run find little that is new. 'run/long.sh models' tries all of them, with a new seed.
 export PROPTEST_CASES=${PROPTEST_CASES:-24}
 BEGAN=$SECONDS
@@ -169,8 +169,8 @@ declare -A OPTIONS=(
     [insider_test]=--short [federation_failover_test]=--short
     [enrolment_test]=--short [on_call_test]=--short
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
-    [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub' [forward_test]=--short
-    [mqtt_model_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+    [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub,revocations' [forward_test]=--short
+    [mqtt_model_test]=--short [routine_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
@@ -186,8 +186,9 @@ declare -A NEEDS=(
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_tenant_test]='python jq mosquitto'
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
-    [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto'
+    [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto faketime'
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
+    [routine_test]='jq ip namespaces mosquitto'
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
@@ -209,7 +210,7 @@ SECOND_SUITES=(
 )
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test
-    mqtt_model_test)
+    mqtt_model_test recovery_test routine_test)
 
 # start_script NAME
 start_script() {
@@ -229,6 +230,7 @@ scripts() {
         [[ " ${LONGEST[*]} ${LONG_ONLY[*]} " == *" $name "* ]] || start_script "$name"
     done
     start_if_possible 'python jq ip namespaces tun' run/bench/links.sh --short
+    start_if_possible jq run/bench/definitions.sh --sites 2
     finish_jobs
 }
 

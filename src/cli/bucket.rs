@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::failure::{usage, with_hint};
 use super::fields::{text, without_nulls};
 use super::output::{self, counted};
-use super::stream::{Home, confirm, copies, duration, print_list, show_duration, show_size, show_time};
+use super::stream::{Home, at_sites, confirm, copies, duration, print_list, show_duration, show_size, show_time};
 use super::units::size;
 
 /// Arguments of `create` for both kinds of buckets.
@@ -35,6 +35,8 @@ pub(super) struct Settings {
     /// Bucket to mirror, as NAME@SITE; the site may be 'home'. The mirror answers reads, and sends changes to this origin.
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
     mirror: Option<Source>,
+    #[command(flatten)]
+    sites: at_sites::Args,
 }
 
 /// Arguments of `compact` for both kinds of buckets.
@@ -79,7 +81,9 @@ pub(super) struct Buckets<'h> {
 impl Buckets<'_> {
     /// Creates a bucket, or compares the existing one with the given settings. `more` has the settings that only this kind of bucket has.
     pub(super) async fn create(self, settings: Settings, more: BucketConfig) -> anyhow::Result<ExitCode> {
-        let Settings { bucket, update, ttl, max_bytes, description, mirror } = settings;
+        let Settings { bucket, update, ttl, max_bytes, description, mirror, sites } = settings;
+        sites.check(self.home).await?;
+        self.check_mark(&bucket, sites.mark(), update, mirror.is_some()).await?;
         let config = BucketConfig { description, ttl, max_bytes, ..more };
         let streams = &self.home.streams;
         let about = self.home.placed(&format!("bucket {bucket}"));
@@ -112,7 +116,13 @@ impl Buckets<'_> {
             },
         };
         let info = result.map_err(|error| self.advised(&bucket, error))?;
+        let mut line = line;
+        if let Some(is_marked) = sites.mark() {
+            at_sites::mark_stream(self.home, &info.stream, is_marked).await?;
+            line.push_str(if is_marked { ", at every site" } else { ", and goes to no further site" });
+        }
         let code = self.home.say(&members(&info), &line)?;
+        sites.conclude(self.home, &info.stream, update).await?;
         if mirror.is_some() {
             copies::warn_of_origins(self.home, &info.stream).await;
         }
@@ -126,6 +136,31 @@ impl Buckets<'_> {
             output::complain("warning", &warning);
         }
         Ok(code)
+    }
+
+    /// Refuses a mark before any change, if the bucket cannot have it, or if it changes an existing one without `--update`.
+    async fn check_mark(
+        self,
+        bucket: &str,
+        mark: Option<bool>,
+        may_update: bool,
+        is_mirror: bool,
+    ) -> anyhow::Result<()> {
+        if mark != Some(true) {
+            return Ok(());
+        }
+        let old = self.home.streams.bucket_info(self.kind, bucket).await.ok();
+        if (is_mirror || old.as_ref().is_some_and(|old| old.origin.is_some())) != self.home.site().is_some() {
+            return Err(usage(
+                "--at-sites is for a bucket of the home, or for its mirror at a site",
+                "leave out --site and --mirror",
+            ));
+        }
+        let Some(old) = old.filter(|_| !may_update) else { return Ok(()) };
+        if self.home.info_if_told(&old.stream).await.is_some_and(|info| at_sites::is_marked(&info.config)) {
+            return Ok(());
+        }
+        Err(with_hint(anyhow!("bucket {bucket} exists with other settings: --at-sites"), "add --update to change them"))
     }
 
     /// Lists the buckets.
@@ -169,8 +204,14 @@ impl Buckets<'_> {
             ("max-value-bytes", config.max_value_bytes.map(show_size)),
             ("sealed", info.is_sealed.then(|| "yes".to_owned())),
         ];
-        output::print(self.home.json, &members(&info), |out| {
+        let stream = self.home.info_if_told(&info.stream).await;
+        let mut all = members(&info);
+        if let Some((all, sites)) = all.as_object_mut().zip(stream.as_ref().and_then(|info| info.json().get("sites"))) {
+            all.insert("sites".to_owned(), sites.clone());
+        }
+        output::print(self.home.json, &all, |out| {
             out.table(&["", ""], &known(facts))?;
+            stream.iter().try_for_each(|stream| at_sites::print(out, stream))?;
             copies::print(out, &info.mirror)
         })
     }

@@ -18,7 +18,7 @@ Examples:
   glocal clients --state ending,expired     those that need a new certificate
   glocal clients --json | jq -r 'select(.renewed == null) | .name'
 
-Each row has the certificate that the client has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
+Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
 A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.
 The state is 'unknown' while a restored controller lacks the tenant's newest rules.";
 
@@ -51,12 +51,27 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     } else if clients.is_empty() {
         note("there is no such client");
     } else {
-        let row = |ClientInfo { name, state, expires, renewed, .. }| {
-            vec![name, state, expires, renewed.unwrap_or_else(|| "never".to_owned())]
-        };
-        out.table(&["CLIENT", "STATE", "EXPIRES", "RENEWED"], &Vec::from_iter(clients.into_iter().map(row)))?;
+        out.table(&["CLIENT", "STATE", "EXPIRES", "RENEWED"], &Vec::from_iter(clients.iter().flat_map(rows)))?;
+        if clients.iter().any(|client| !client.earlier_keys.is_empty()) {
+            complain(
+                "warning",
+                "some names have several keys; 'glocal revoke' or 'glocal enrol --replace' ends all of a name",
+            );
+        }
     }
     out.finish()
+}
+
+/// Returns a row for each key of a client.
+fn rows(client: &ClientInfo) -> Vec<Vec<String>> {
+    let ClientInfo { name, state, expires, renewed, earlier_keys, .. } = client.clone();
+    let mut rows = vec![vec![name.clone(), state, expires, renewed.unwrap_or_else(|| "never".to_owned())]];
+    rows.extend(
+        earlier_keys
+            .into_iter()
+            .map(|old| vec![name.clone(), old.state, old.expires, format!("earlier key {}", old.key)]),
+    );
+    rows
 }
 
 /// Returns the clients that an actor may see, perhaps of only one tenant.

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::limits::NAME_LIST_BYTES_MAX;
-use glocal_core::name::{Label, TenantId};
+use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::{Applicant, EnrollError, Renewal, Token, new_key, renew, renew_if_needed, with_proxy};
 use glocal_fabric::diff::some;
@@ -24,12 +24,12 @@ use glocal_fabric::plan::{label_name, tenant_name};
 
 use self::folder::Folder;
 use self::report::{Outcome, Report};
-use super::control::tenant_id;
+use super::control::{WaitArgs, tenant_id};
 use super::output::complain;
 use super::retry::when_ready;
 use super::runtime::block_on;
 use super::token::{self, Actor, ActorArgs};
-use super::{WithHint as _, clients, units, usage};
+use super::{WithHint as _, clients, revoke, units, usage};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,6 +37,7 @@ Examples:
   glocal enrol acme/plant meters.csv --out devices --dry-run            only shows what it would do
   glocal enrol acme/plant inventory.csv --column 'Serial no' --out devices
   glocal enrol acme/plant meters.csv --out devices --force              renews all now
+  glocal enrol acme/plant meters.csv --out devices --replace meter-7    a stolen or replaced device
 
 Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again to enrol new names, and to renew
 the certificates that have passed two thirds of their life. A renewal changes agent.pem, and after a rekey also
@@ -74,6 +75,9 @@ pub(crate) struct Args {
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
+    /// Revokes this name of the list, and gives it a new key; repeat for more.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = label_name)]
+    replace: Vec<Label>,
     /// Checks the list and the folders, and changes nothing.
     #[arg(long)]
     dry_run: bool,
@@ -90,17 +94,22 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let actor = args.actor.actor();
     let (tenant, region) = place(&args.place, actor.as_ref().ok())?;
     let names = read_names(args, &format!("{tenant}/{region}/"))?;
+    if let Some(unknown) = args.replace.iter().find(|name| !names.contains(name)) {
+        return Err(usage(format!("--replace: '{unknown}' is not in the list"), "nothing was changed; check the name"));
+    }
+    folder::warn_of_unlisted(&args.out, &format!("{tenant}/{region}/"), &names);
     let folders = names.into_iter().map(|name| Folder::open(&args.out, &tenant, &region, name));
-    let folders = folders
+    let mut folders = folders
         .collect::<anyhow::Result<Vec<_>>>()
         .hint("nobody was enrolled; move the folder away, or choose another --out")?;
+    replace(args, &tenant, &region, &mut folders)?;
     let mut report = Report::new(folders.len(), args.json);
     // The holder of a folder can renew it without the right to list the clients.
     let clients = actor.as_ref().ok().and_then(|actor| clients::list(actor, Some(tenant.as_str())).ok());
     let folders = usable(&folders, &clients.unwrap_or_default(), &mut report)?;
     let (known, new): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
     if args.days.is_some() && !known.is_empty() {
-        let advice = "for another life, revoke a device, delete its folder, and run this command again";
+        let advice = "for another life, give a device a new key with --replace";
         complain("note", &format!("--days applies only to new devices, and {} keep theirs; {advice}", known.len()));
     }
     if args.dry_run {
@@ -129,6 +138,26 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         warn_of_rules(&folders, &clients);
     }
     report.finish(result)
+}
+
+/// Revokes the names of `--replace`, and deletes their folders. They then count as new devices.
+fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder]) -> anyhow::Result<()> {
+    let places = Vec::from_iter(args.replace.iter().map(|name| NodeId::new(region.clone(), name.clone())));
+    if !places.is_empty() && !args.dry_run {
+        folder::prepare(&args.out)?;
+        let revoked = revoke::group::revoke(&args.actor.actor()?, tenant, &places, WaitArgs::default())?;
+        if let Some(open) = revoked.open.filter(|open| !open.is_empty()) {
+            complain(
+                "warning",
+                &format!("the old keys still connect at {}, until the change arrives there", open.join(", ")),
+            );
+        }
+    }
+    for folder in folders.iter_mut().filter(|folder| args.replace.contains(folder.name())) {
+        complain("note", &format!("{} {}", if args.dry_run { "would revoke" } else { "revoked" }, folder.agent()));
+        folder.forget(args.dry_run)?;
+    }
+    Ok(())
 }
 
 fn place(text: &str, actor: Option<&Actor>) -> anyhow::Result<(TenantId, Label)> {
@@ -167,7 +196,10 @@ fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report
         let is_revoked = folder.chain().is_some() && revoked.contains(folder.agent());
         match folder.fault().or(is_revoked.then_some("its certificate is revoked")) {
             Some(fault) => {
-                report.add(folder, Err(anyhow::anyhow!("{fault}; to give the device a new key, delete its folder")))?;
+                report.add(
+                    folder,
+                    Err(anyhow::anyhow!("{fault}; to give the device a new key, delete its folder, or use --replace")),
+                )?;
             }
             None => usable.push(folder),
         }

@@ -58,7 +58,7 @@ enum Command {
     /// Adds a tenant, a broker, an edge or a site to the running fabric.
     #[command(subcommand)]
     Add(running::Add),
-    /// Removes a tenant, a broker, an edge or a site from the running fabric.
+    /// Removes a tenant, a broker, an edge, a site or a whole region from the running fabric.
     #[command(visible_alias = "rm")]
     Remove(running::RemoveArgs),
     /// Names the only brokers that may see a tenant's payloads. All others relay ciphertext.
@@ -98,6 +98,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   glocal fabric apply                    after a change of the controller's plan.toml
+  glocal fabric apply --dry-run          only shows the changes
   glocal fabric apply fabric.toml --out certs/demo
   glocal fabric apply fabric.toml --out certs/demo --renew
   glocal fabric apply fabric.toml --out certs/demo --json | jq .bundle
@@ -119,6 +120,9 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         /// Asks no question: confirms the plan after a restore, and removes the tenants, brokers, edges and CAs that it lacks.
         #[arg(short, long)]
         yes: bool,
+        /// Checks the plan, shows the changes, and makes none.
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
         #[command(flatten)]
         common: running::Common,
     },
@@ -226,14 +230,17 @@ fn version(text: &str) -> Result<u64, String> {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Plan { file, out, options, json } => plan(&file, out.as_deref(), options.into(), json),
+        Command::Apply { file: Some(file), out: Some(out), options, common, dry_run: true, .. } => {
+            plan(&file, Some(&out), options.into(), common.json)
+        }
         Command::Apply { file: Some(file), out: Some(out), options, common, .. } => {
             run_apply(&file, &out, options.into(), common.json)
         }
         Command::Apply { options: ApplyArgs { renew_all: true, .. }, .. } => {
             Err(super::usage("--renew-all needs --out", "with a controller, give these clients tokens instead"))
         }
-        Command::Apply { file, options, yes, common, .. } => {
-            running::apply(file.as_deref(), options.into(), yes, &common)
+        Command::Apply { file, options, yes, dry_run, common, .. } => {
+            running::apply::run(file.as_deref(), options.into(), (yes, dry_run), &common)
         }
         Command::Add(add) => running::add(add),
         Command::Remove(args) => running::remove(&args),
@@ -293,6 +300,12 @@ fn plan(file: &Path, directory: Option<&Path>, options: Options, json: bool) -> 
     let plan = read_plan(file)?;
     let (applied, events) = glocal_fabric::preview(&plan, directory, options).map_err(|error| refused(&error))?;
     print_remarks(&applied);
+    if directory.is_none() && super::control::ChangeArgs::default().control().is_ok() {
+        output::complain(
+            "note",
+            "this is the plan of a new fabric; 'glocal fabric apply FILE --dry-run' compares it with the running one",
+        );
+    }
     output::print(json, &document(&plan, &applied, &events), |out| {
         print_plan(out, &plan, &applied)?;
         // The files of an empty directory say nothing about a fabric that runs.

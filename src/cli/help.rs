@@ -21,8 +21,35 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for your shell", &["completions", "man"]),
 ];
 
-/// Returns the command with groups in its help.
+/// Commands with the shared flags that have no effect on them. They still accept these flags, because scripts may pass them.
+const IDLE_FLAGS: [(&str, &[&str]); 13] = [
+    ("revoke", &["root_key", "upgraded"]),
+    ("token list", &["root_key", "upgraded", "wait"]),
+    ("token delete", &["root_key", "upgraded", "wait"]),
+    ("fabric tenants", &["root_key", "upgraded", "wait"]),
+    ("fabric recover", &["root_key", "upgraded", "wait"]),
+    ("fabric remove", &["root_key", "upgraded"]),
+    ("fabric away", &["root_key", "upgraded"]),
+    ("fabric seal", &["root_key"]),
+    ("fabric add tenant", &["root_key"]),
+    ("fabric add edge", &["root_key"]),
+    ("fabric add site", &["root_key"]),
+    ("fabric renew-ca", &["upgraded"]),
+    ("fabric rekey", &["upgraded"]),
+];
+
+/// Hides flags of the command at a path below this one.
+fn hide(command: Command, path: &str, flags: &[&str]) -> Command {
+    if path.is_empty() {
+        return command.mut_args(|arg| if flags.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg });
+    }
+    let (name, rest) = path.split_once(' ').unwrap_or((path, ""));
+    command.mut_subcommands(|below| if below.get_name() == name { hide(below, rest, flags) } else { below })
+}
+
+/// Returns the command with groups in its help, and without idle flags.
 pub(super) fn grouped(command: Command) -> Command {
+    let command = IDLE_FLAGS.iter().fold(command, |command, (path, flags)| hide(command, path, flags));
     let header = *command.get_styles().get_header();
     let literal = *command.get_styles().get_literal();
     let width = command.get_subcommands().map(|each| each.get_name().len()).max().unwrap_or(0);

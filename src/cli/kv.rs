@@ -87,6 +87,7 @@ Examples:
   glocal kv create config --history 5
   glocal kv create sessions --ttl 30m --marker-ttl 1m    watchers learn of expired keys
   glocal kv create config --history 10 --update          changes one setting
+  glocal kv create config --at-sites                     each site can read it, also in a cut
   glocal kv create config --site plant --mirror config@home
 
 A lower --history or --ttl deletes at once. A full bucket refuses changes. A mirror takes --history

@@ -29,10 +29,14 @@ use super::runtime::block_on;
 use super::token::{self, Actor, Common};
 use super::{tenant, usage};
 
+pub(super) mod group;
+
 const EXAMPLES: &str = "\
 Examples:
   glocal revoke --agent acme/plant/press-7
   glocal revoke --agent acme/plant/press-7 --wait 5m    fails unless every broker confirms it
+  glocal revoke --agent 'acme/plant/press-*'            all known names that begin like this
+  glocal revoke --enrolled-by acme/hq/bob               all that this administrator's tokens have enrolled
   glocal revoke --broker plant/b1
   glocal revoke --tenant beta --crl beta.crl       for a tenant with its own CA
 
@@ -44,9 +48,12 @@ Away from the controller's machine, or with --context, an administrator can revo
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("holder").required(true))]
 pub(crate) struct Args {
-    /// Revokes all certificates that this client has so far.
+    /// Revokes all certificates that this client has so far. A final '*' stands for all known names that begin like this.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
     agent: Option<String>,
+    /// Revokes all clients that the tokens of this administrator have enrolled.
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
+    enrolled_by: Option<String>,
     /// Revokes all certificates that this broker has so far.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
     broker: Option<NodeId>,
@@ -59,14 +66,21 @@ pub(crate) struct Args {
     /// Revokes a client even if its name looks like a misspelt one, and does not ask if it is your own.
     #[arg(long, requires = "agent")]
     force: bool,
+    /// Does not ask on a terminal before it revokes several clients.
+    #[arg(short, long, conflicts_with_all = ["broker", "tenant"])]
+    yes: bool,
     #[command(flatten)]
     common: Common,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { agent, broker, tenant, crl, force, common } = args;
+    let Args { agent, broker, tenant, crl, force, enrolled_by, yes, common } = args;
     let json = common.json;
+    let prefix = agent.as_deref().and_then(|agent| agent.strip_suffix('*')).map(group::Choice::Prefix);
+    if let Some(choice) = prefix.or(enrolled_by.as_deref().map(group::Choice::EnrolledBy)) {
+        return group::run(choice, yes || force, &common);
+    }
     if let Some(agent) = agent {
         return match common.actor()? {
             Actor::Operator(control) => control.installation.as_owner(|| of_agent(&control, &agent, force, json)),
@@ -97,15 +111,19 @@ fn all_of(place: &NodeId) -> Revocation {
 }
 
 /// Works as [`all_of`], and also covers the known certificates that begin later than the clock shows.
-fn revocation_of(control: &Control, holder: &Holder) -> anyhow::Result<Revocation> {
-    let revocation = control.decide(|issuer| Ok(issuer.revocation_of(holder)))?;
-    if let Revocation::IssuedBefore { before, .. } = &revocation
-        && before.0 > now().0 + 1
-    {
-        let text = format!("a certificate of {holder} is newer than this clock, so the name is revoked until {before}");
-        complain("warning", &text);
+fn revocations_of(control: &Control, holders: &[Holder]) -> anyhow::Result<Vec<Revocation>> {
+    let revocations: Vec<_> =
+        control.decide(|issuer| Ok(holders.iter().map(|holder| issuer.revocation_of(holder)).collect()))?;
+    for (holder, revocation) in holders.iter().zip(&revocations) {
+        if let Revocation::IssuedBefore { before, .. } = revocation
+            && before.0 > now().0 + 1
+        {
+            let text =
+                format!("a certificate of {holder} is newer than this clock, so the name is revoked until {before}");
+            complain("warning", &text);
+        }
     }
-    Ok(revocation)
+    Ok(revocations)
 }
 
 fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
@@ -142,8 +160,8 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
         known.extend(plan.agents.iter().map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name)));
         check_spelling(&name, &tokens, known)?;
     }
-    let revocation = revocation_of(control, &Holder::Agent(tenant.clone(), place.clone()))?;
-    let revocations = Revocations { of_agents: [(tenant.clone(), vec![revocation])].into(), ..Revocations::default() };
+    let of_agent = revocations_of(control, &[Holder::Agent(tenant.clone(), place.clone())])?;
+    let revocations = Revocations { of_agents: [(tenant.clone(), of_agent)].into(), ..Revocations::default() };
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
     let enrolled = consequences(&tokens, &name, &place);
@@ -188,7 +206,7 @@ fn as_administrator(
     if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
         check_spelling(agent, tokens, Vec::new())?;
     }
-    let version = tenant::revoke(options, &tenant, || all_of(&place))?;
+    let version = tenant::revoke(options, &tenant, || vec![all_of(&place)])?;
     let enrolled = tokens.map(|tokens| consequences(&tokens, agent, &place)).unwrap_or_default();
     let open = match &reporter {
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
@@ -298,6 +316,7 @@ fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {
             "its tokens have enrolled these clients, which this does not revoke: {}",
             join(enrolled.iter())
         ));
+        lines.push(format!("'glocal revoke --enrolled-by {name}' revokes them"));
     }
     lines.push(schedules_stay(tenant));
     lines
@@ -317,7 +336,7 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
         "{broker} is the controller; if its keys are stolen, see 'glocal fabric rekey --help'"
     );
     let revocations = Revocations {
-        of_brokers: vec![revocation_of(control, &Holder::Broker(broker.clone()))?],
+        of_brokers: revocations_of(control, &[Holder::Broker(broker.clone())])?,
         ..Revocations::default()
     };
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;

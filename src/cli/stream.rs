@@ -5,6 +5,7 @@
 
 use std::process::ExitCode;
 
+pub(super) mod at_sites;
 mod cell;
 mod check;
 mod confirm;
@@ -25,10 +26,12 @@ mod pull;
 mod put;
 mod report;
 mod schedules;
+pub(super) mod settings;
 pub(super) mod units;
 mod worker;
 
 // Buckets are streams, so their commands share these parts.
+pub(super) use create::grows_unseen;
 pub(super) use delete::{confirm, confirm_named};
 pub(super) use findings::warn as warn_of_damage;
 pub(super) use home::{Home, Remote, advice, name, site};
@@ -112,7 +115,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     match *args.command {
         Command::Create(remote) => remote.run(create::run),
         Command::Put(remote) => remote.run(put::run),
-        Command::Get(remote) => remote.run(get::run),
+        Command::Get(remote) => remote.reconnecting(get::Args::follows).run(get::run),
         Command::Pull(remote) => remote.reconnecting(pull::Args::follows).run(pull::run),
         Command::List(remote) => remote.run(report::list),
         Command::Info(remote) => remote.run(report::info),

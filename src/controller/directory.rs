@@ -9,6 +9,7 @@
 pub mod agents;
 pub mod configured;
 mod differences;
+mod preview;
 mod record;
 pub(crate) mod rekey;
 pub mod reports;
@@ -37,6 +38,7 @@ use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 use rustls_pki_types::CertificateDer;
 
+pub use self::preview::Preview;
 pub use self::restored::{Missed, Recovery};
 pub(crate) use self::revoke::envelope_of;
 use crate::edit::{CaFile, Draft, EditError};
@@ -126,6 +128,19 @@ pub struct Change {
     pub is_repair: bool,
     /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed other brokers' bundles.
     pub is_rekey: bool,
+}
+
+/// A change that has passed the controller's checks.
+struct Checked {
+    old: Option<Plan>,
+    plan: Plan,
+    text: String,
+    removed: Removed,
+    revokes: bool,
+    /// Its effects, for the record.
+    items: Vec<String>,
+    options: Options,
+    ends_rekey: bool,
 }
 
 /// Result of a change.
@@ -308,41 +323,11 @@ impl Turn<'_> {
     /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
-        let Change { plan: new_text, mut revocations, rotate, root_key, above, is_upgraded, is_repair, is_rekey } =
-            change;
-        let above = above.unwrap_or(Above::Version(0));
-        let old = directory.exists().then(|| directory.applied()).transpose()?;
-        let text = match &new_text {
-            Some(text) => text.clone(),
-            None => directory.text(APPLIED_PLAN)?,
-        };
-        let plan = if new_text.is_some() { directory.parse(&text)? } else { directory.applied()? };
-        if let Some(controller) = old.as_ref().and_then(Plan::controller)
-            && plan.controller().is_none_or(|new| new.id != controller.id)
-        {
-            return Err(ChangeError::OtherController(controller.id.clone()));
+        let (is_repair, is_new_text) = (change.is_repair, change.plan.is_some());
+        let Checked { old, plan, text, removed, revokes, items, options, ends_rekey } = self.check(change)?;
+        if ends_rekey {
+            self.finish_rekey()?;
         }
-        let mut removed = directory.removed()?;
-        let mut gone = self.check_age(old.as_ref().filter(|_| !is_rekey), &above, is_repair)?;
-        if let Some(old) = &old {
-            gone.extend(removed::lacking(old, &plan));
-            if !is_upgraded {
-                reports::check_extensions(directory, old, &plan)?;
-            }
-        }
-        let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
-        let items = directory.describe(&text, &revocations, &rotate);
-        // A certificate of this second must be covered, too.
-        removed.add(gone, UnixTime(now().0 + 1));
-        revocations.add(&removed.revocations(&plan));
-        revocations.add(&directory.amended_revocations()?);
-        let is_in_doubt = is_repair || directory.is_in_doubt(&plan);
-        let options = Options {
-            above,
-            renew: Renew::Planned,
-            rotate,
-            running: Some(Running { in_force: directory.in_force(), revocations, root_key, is_in_doubt }),
-        };
         glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;
 
         let record = directory.begin_record(items)?;
@@ -358,14 +343,14 @@ impl Turn<'_> {
                 |node: &&NodePlan| node.join && old.as_ref().is_some_and(|old| old.node(&node.id).is_none());
             plan.nodes.iter().filter(is_repeated).try_for_each(|node| directory.mark_unheard(&node.id))?;
         }
-        if new_text.is_some() {
+        if is_new_text {
             directory.write(PLAN, &text)?;
         }
         directory.write(APPLIED_PLAN, &text)?;
         let mut events = Vec::new();
         let mut applied =
             glocal_fabric::apply_at(&plan, &directory.fabric, options, now(), &mut |event| events.push(event))?;
-        if new_text.is_some() {
+        if is_new_text {
             applied.warnings.extend(plan.gap_warnings());
         }
         if let Some(old) = &old {
@@ -389,23 +374,53 @@ impl Turn<'_> {
         Ok(Changed { plan, applied, events, revokes })
     }
 
-    /// Refuses to sign from a backup, unless the operator repairs it. A repair never admits the CAs again that a rekey has ended.
-    /// Returns the tenants and brokers whose removal the backup has missed.
-    fn check_age(&self, old: Option<&Plan>, above: &Above, is_repair: bool) -> Result<Vec<String>, ChangeError> {
+    /// Checks a change against the directory, and returns the inputs of its apply. It writes nothing.
+    fn check(&self, change: Change) -> Result<Checked, ChangeError> {
+        let directory = self.directory;
+        let Change { plan: new_text, mut revocations, rotate, root_key, above, is_upgraded, is_repair, is_rekey } =
+            change;
+        let above = above.unwrap_or(Above::Version(0));
+        let old = directory.exists().then(|| directory.applied()).transpose()?;
+        let plan = new_text.as_ref().map_or_else(|| directory.applied(), |text| directory.parse(text))?;
+        let text = new_text.map_or_else(|| directory.text(APPLIED_PLAN), Ok)?;
+        if let Some(controller) = old.as_ref().and_then(Plan::controller)
+            && plan.controller().is_none_or(|new| new.id != controller.id)
+        {
+            return Err(ChangeError::OtherController(controller.id.clone()));
+        }
+        let mut removed = directory.removed()?;
+        let missed = self.check_age(old.as_ref().filter(|_| !is_rekey), &above, is_repair)?;
+        // A repair never admits the CAs again that a rekey has ended.
+        let ends_rekey = missed.as_ref().is_some_and(|missed| missed.has_finished_rekey);
+        let mut gone = missed.map(|missed| missed.removed).unwrap_or_default();
+        if let Some(old) = &old {
+            gone.extend(removed::lacking(old, &plan));
+            if !is_upgraded {
+                reports::check_extensions(directory, old, &plan)?;
+            }
+        }
+        let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
+        let items = directory.describe(&text, &revocations, &rotate);
+        // A certificate of this second must be covered, too.
+        removed.add(gone, UnixTime(now().0 + 1));
+        revocations.add(&removed.revocations(&plan));
+        revocations.add(&directory.amended_revocations()?);
+        let is_in_doubt = is_repair || directory.is_in_doubt(&plan);
+        let running = Some(Running { in_force: directory.in_force(), revocations, root_key, is_in_doubt });
+        let options = Options { above, renew: Renew::Planned, rotate, running };
+        Ok(Checked { old, plan, text, removed, revokes, items, options, ends_rekey })
+    }
+
+    /// Refuses to sign from a backup, unless the operator repairs it. Returns the changes that the backup has missed.
+    fn check_age(&self, old: Option<&Plan>, above: &Above, is_repair: bool) -> Result<Option<Missed>, ChangeError> {
         let further = match above {
             Above::Version(0) if old.is_some_and(|old| self.directory.is_copy(old)) => return Err(ChangeError::Copied),
             Above::Version(_) => None,
             Above::Bundle(file) => Some(file.as_path()),
         };
         match self.directory.missed(further)? {
-            None => Ok(Vec::new()),
-            Some(missed) if is_repair => {
-                if missed.has_finished_rekey {
-                    self.finish_rekey()?;
-                }
-                Ok(missed.removed)
-            }
-            Some(missed) => Err(missed.into()),
+            Some(missed) if !is_repair => Err(missed.into()),
+            missed => Ok(missed),
         }
     }
 

@@ -22,6 +22,7 @@ use crate::names::edge_name;
 mod config;
 mod own_cas;
 mod recover;
+mod regions;
 mod removals;
 mod served;
 mod stores;
@@ -391,6 +392,11 @@ impl Draft {
     /// # Errors
     /// [`EditError`] for the controller, a home or a site of streams, a member of a sealed tenant, and an unknown broker.
     pub fn remove_broker(&mut self, node: &NodeId) -> Result<(), EditError> {
+        self.check_has_no_site(node)?;
+        self.remove_broker_without_sites(node)
+    }
+
+    fn remove_broker_without_sites(&mut self, node: &NodeId) -> Result<(), EditError> {
         self.known_broker(node)?;
         if *node == self.controller()? {
             return Err(EditError(format!("{node} is the controller, and cannot be removed")));
@@ -402,7 +408,6 @@ impl Draft {
                 "{node} stores the streams of {at_home}; first give them another home in the plan, or home = \"off\""
             )));
         }
-        self.check_has_no_site(node)?;
         if let Some(sealed) = self.before.tenants.iter().find(|tenant| tenant.sealed_at.contains(node)) {
             let id = &sealed.id;
             return Err(EditError(format!(

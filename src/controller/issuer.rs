@@ -154,6 +154,7 @@ impl Issuer<'_> {
             )));
         }
         let leaf = LeafName {
+            unusable_name: None,
             not_before: start_of_validity(Some(self.bundle), &request, self.now),
             not_after: self.now,
             node: is_broker.then(|| holder.place().clone()),

@@ -7,12 +7,17 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::rekey::{Phase, ROOT_KEY};
+use glocal_node::controller::enrolment;
 
 use crate::Directory;
 
 /// Returns the warning of each kind, by the name of the kind.
 pub(crate) fn warnings(directory: &Directory, plan: &Plan, now: UnixTime) -> [(&'static str, Option<String>); 3] {
-    [("root", of_root(directory, now)), ("root key", of_root_key(directory, plan)), ("rekey", of_rekey(directory))]
+    [
+        ("root", of_root(directory, now)),
+        (enrolment::ROOT_KEY, of_root_key(directory, plan)),
+        (enrolment::REKEY_PHASE, of_rekey(directory)),
+    ]
 }
 
 fn of_root(directory: &Directory, now: UnixTime) -> Option<String> {

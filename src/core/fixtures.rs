@@ -59,6 +59,7 @@ pub(crate) fn head(nodes: &[impl AsRef<str>], edges: &[(impl AsRef<str>, usize, 
 /// Returns the principal of a client, or of a broker for [`Role::Node`]. An empty region or agent is left out.
 pub(crate) fn principal(id: &str, region: &str, agent: &str, role: Role) -> Arc<Principal> {
     let leaf = LeafName {
+        unusable_name: None,
         tenant: tenant(id),
         region: Label::parse(region).ok(),
         agent: Label::parse(agent).ok(),

@@ -15,6 +15,8 @@ use crate::limits::STREAM_NAME_BYTES_MAX;
 /// Level of the API that clients are told: that of nats-server 2.14. They check it before they use a feature.
 pub const API_LEVEL: u32 = 4;
 
+/// Key of a stream's metadata whose value `true` says that the stream exists at every site.
+pub const AT_SITES_KEY: &str = "glocal.at_sites";
 /// Key of a consumer's metadata that names the subject for messages that were given up.
 pub const DEAD_LETTER_KEY: &str = "glocal.dead_letter";
 /// Key of a consumer's metadata for clients without the setting `max_ack_pending_per_subject`.

@@ -607,7 +607,13 @@ impl fmt::Display for DenyLine<'_> {
             Escaped(self.destination),
             self.principal,
             self.reason.text(self.principal.tenant().as_str())
-        )
+        )?;
+        match self.principal.unusable_name().filter(|_| self.reason == Deny::NotInAllowList) {
+            Some(name) => {
+                write!(f, "; its CN '{}' is no valid name, so {{agent}} matches nothing for it", name.escape_debug())
+            }
+            None => Ok(()),
+        }
     }
 }
 

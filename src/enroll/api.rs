@@ -160,6 +160,20 @@ pub struct ClientInfo {
     /// A client of another region to which `{agent}` gives the same names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub twin: Option<String>,
+    /// Other keys of this name that are not revoked. They work, or can still renew.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_keys: Vec<EarlierKey>,
+}
+
+/// A key with which a name has joined before it joined again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierKey {
+    /// Beginning of its id, in hex digits.
+    pub key: String,
+    /// State of its certificate, as in [`ClientInfo`].
+    pub state: String,
+    /// End of its certificate.
+    pub expires: String,
 }
 
 /// A token without its secret.

@@ -133,7 +133,16 @@ mod tests {
         let day_of = |serial| {
             let tenant = TenantId::parse("acme").unwrap();
             let (not_before, not_after) = (UnixTime(0), UnixTime(90 * DAY));
-            let leaf = LeafName { tenant, region: None, agent: None, node: None, serial, not_before, not_after };
+            let leaf = LeafName {
+                tenant,
+                region: None,
+                agent: None,
+                unusable_name: None,
+                node: None,
+                serial,
+                not_before,
+                not_after,
+            };
             renewal_time(&leaf).0 / DAY
         };
         assert_eq!([day_of(vec![1, 0]), day_of(vec![1, 128]), day_of(vec![1, 255])], [60, 61, 62]);

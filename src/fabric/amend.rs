@@ -113,7 +113,8 @@ impl Amendment {
 
 /// The known versions of each tenant's section with their digests, the newest first. A head names no tenant, so the lineage of the
 /// section's id is the key.
-struct Lineages<'b>(std::collections::BTreeMap<[u8; 8], Vec<(Option<[u8; 32]>, &'b Section)>>);
+struct Lineages<'b>(std::collections::BTreeMap<[u8; 8], Vec<Version<'b>>>);
+type Version<'b> = (Option<[u8; 32]>, &'b Section);
 
 impl<'b> Lineages<'b> {
     fn of(bundles: &[&'b Bundle]) -> Self {

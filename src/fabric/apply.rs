@@ -11,11 +11,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use glocal_core::access::bundle::{Head, Home};
+use glocal_core::access::bundle::{Bundle, Head, Home};
 use glocal_core::limits::VALIDITY_DAYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_files::{PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
+use glocal_wire::bundle::Envelope;
 
 use crate::bundle::{BundleFileError, Revocations};
 use crate::files::FileError;
@@ -357,6 +358,18 @@ pub fn preview(
 ) -> Result<(Applied, Vec<Event>), ApplyError> {
     let prepared = prepare::prepare(plan, out, &options.into(), now())?;
     Ok((prepared.applied, prepared.items.iter().map(Item::event).collect()))
+}
+
+/// Works as [`preview`] for a directory, and returns the new bundle. Returns `None` for it if the directory's own one stays.
+///
+/// # Errors
+/// As [`apply`].
+pub fn preview_bundle(plan: &Plan, out: &Path, options: &Options) -> Result<(Applied, Option<Bundle>), ApplyError> {
+    let prepared = prepare::prepare(plan, Some(out), options, now())?;
+    let item = prepared.items.iter().find(|item| item.path == Path::new("bundle/bundle.glocal"));
+    let Some(write) = item.and_then(|item| item.write.as_ref()) else { return Ok((prepared.applied, None)) };
+    let envelope = Envelope::decode(&write.bytes).map_err(BundleFileError::from)?;
+    Ok((prepared.applied, Some(crate::bundle::unverified(&envelope)?)))
 }
 
 #[cfg(test)]

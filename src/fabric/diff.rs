@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Grant, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
+use glocal_core::access::bundle::{AgentRule, Bundle, Grant, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::TenantId;
 use glocal_core::text::hex;
@@ -120,13 +120,21 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
         section.grants.iter().map(|grant| (grant.name.to_string(), grant.to_string())).collect()
     };
     map(lines, &format!("{tenant}: grant"), &grants(before), &grants(after));
-    set(lines, &format!("{tenant}: rule"), &before.rules, &after.rules);
+    let unlisted = |section: &Section| if AgentRule::are_closed(&section.rules) { "deny" } else { "allow" };
+    changed(lines, &format!("{tenant}: unlisted"), &unlisted(before), &unlisted(after));
+    set(lines, &format!("{tenant}: rule"), &listed_rules(before), &listed_rules(after));
     let came = after.revocations.iter().filter(|r| !before.revocations.contains(r)).count();
     let went = before.revocations.iter().filter(|r| !after.revocations.contains(r)).count();
     if came + went > 0 {
         lines.push(format!("~ {tenant}: revocations: {came} came, {went} went"));
         revocations(lines, &format!("{tenant}: revocation"), &before.revocations, &after.revocations);
     }
+}
+
+/// Returns the rules besides those for which `unlisted = "deny"` stands.
+fn listed_rules(section: &Section) -> Vec<&AgentRule> {
+    let is_closed = AgentRule::are_closed(&section.rules);
+    section.rules.iter().filter(|rule| !(is_closed && rule.is_closing())).collect()
 }
 
 fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {

@@ -123,6 +123,7 @@ fn push_edge(text: &mut String, node: &NodePlan, edge: &EdgePlan) {
 }
 
 /// Formats a TOML string. Most values have a checked grammar; hosts may need escapes.
-pub(crate) fn quoted(text: &str) -> String {
+#[must_use]
+pub fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }

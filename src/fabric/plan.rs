@@ -37,10 +37,11 @@ mod topology;
 
 pub use away::Away;
 pub use ca::CaPlan;
+pub use glocal_settings::units::exact_size;
 pub(crate) use homes::in_plan;
 pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
-pub use part::{parse_part, render_part};
+pub use part::{PartFile, parse_part, parse_tenant_file, render_part};
 pub use public::PublicAddresses;
 pub use topology::{loopback, without_final_dot};
 
@@ -188,6 +189,8 @@ pub struct TenantPlan {
     pub ca: Vec<CaPlan>,
     /// True if only the agent itself may subscribe to its reply subjects.
     pub owner_only_replies: bool,
+    /// True if clients without allow rules may do nothing. The plan's rules include those that ensure this.
+    pub is_closed: bool,
     /// Agents that may change the tenant's own part of the bundle, `<region>/<agent>`.
     pub administrators: Vec<NodeId>,
     /// Maximum number of sessions on one node; 0 means only the node's limit.

@@ -239,5 +239,13 @@ fn other_date(text: &str) -> UnitError {
     }
 }
 
+/// Returns a size in the largest unit that is exact.
+#[must_use]
+pub fn exact_size(bytes: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    let (unit, bits) = units.into_iter().find(|(_, bits)| bytes.trailing_zeros() >= *bits).unwrap_or(("B", 0));
+    format!("{} {unit}", bytes >> bits)
+}
+
 #[cfg(test)]
 mod tests;

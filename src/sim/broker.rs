@@ -108,6 +108,7 @@ pub(crate) fn client_principal(tenant: &TenantId, node: &NodeId, number: u32, ro
 /// Returns the principal of a broker, or of a client in its region.
 fn principal(tenant: &TenantId, node: &NodeId, agent: Label, role: Role, number: u32) -> Arc<Principal> {
     let leaf = LeafName {
+        unusable_name: None,
         tenant: tenant.clone(),
         region: Some(node.region().clone()),
         agent: Some(agent),

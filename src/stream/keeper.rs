@@ -27,6 +27,7 @@
 //! | sources and mirrors | `source`, `mirror`, `path`, `aging` |
 //! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
 //! | serving sources and mirrors; the name of a site | `origin`, `domain` |
+//! | streams at every site | `definitions` |
 //! | retained messages and sessions of MQTT | `retained`, `writers`, `sessions` |
 //! | streams from another server | `migration` |
 //! | searches | `walk`, `search`, `count`, `spans` |
@@ -69,6 +70,7 @@ mod count;
 mod counter;
 mod damage;
 mod dead;
+mod definitions;
 mod deliver;
 mod directives;
 mod domain;
@@ -138,6 +140,8 @@ use budget::Budget;
 use cache::Cache;
 use catalog::Catalog;
 use damage::Rebuild;
+use definitions::Definitions;
+pub use definitions::{DefinitionState, Gap};
 pub use domain::Sites;
 use fast::FastBatches;
 use flow::Flow;
@@ -250,6 +254,7 @@ pub(crate) struct Keeper {
     pub(crate) output: Output,
     catalog: Catalog,
     sources: Sources,
+    definitions: Definitions,
     /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a call.
     sessions: Option<Box<Sessions>>,
     ledger: Ledger,
@@ -302,6 +307,7 @@ impl Keeper {
             output: Output::default(),
             catalog: Catalog::new(secret),
             sources: Sources::default(),
+            definitions: Definitions::default(),
             sessions: None,
             ledger: Ledger::default(),
             writers: None,
@@ -367,6 +373,7 @@ impl Keeper {
         let cost = self.cache.cost - cost_before;
         self.agenda.charge(due.is_some(), cost);
         self.limit_cache();
+        self.watch_room();
         match (progress, operation) {
             (Progress::Done(step), _) => step,
             (Progress::More, Some(operation)) if self.set_aside(operation, cost) => Step::SetAside,
@@ -483,6 +490,7 @@ impl Keeper {
             Owner::Consumer(consumer) => self.maintain_consumer(consumer),
             Owner::Source(source) => self.maintain_source(source),
             Owner::Sessions => self.maintain_sessions(),
+            Owner::Definitions => self.maintain_definitions(),
             Owner::Outbox => Ok(self.send_from_outbox()),
             Owner::LongRequests => self.continue_aside(),
         };

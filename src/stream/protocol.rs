@@ -101,6 +101,7 @@ use bytes::Bytes;
 use crate::codec::{Read, Write};
 
 mod batch;
+mod definition;
 mod migration;
 mod outlook;
 mod packed;
@@ -111,6 +112,7 @@ mod request;
 mod tests;
 
 pub use batch::{Batch, Message, Restart};
+pub(crate) use definition::{Definition, Verdict};
 pub use migration::MigrationBatch;
 pub(crate) use outlook::Outlook;
 pub use packed::Packed;

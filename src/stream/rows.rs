@@ -3,7 +3,7 @@
 //!
 //! The rows of an import can contradict each other. So the keeper lowers stored counts with `Cache::lowered`, which stops at 0.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -116,6 +116,19 @@ pub(crate) struct StreamRow {
     /// Agent with whose rights `subject_transform` and `republish` apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mapped_by: Option<Box<str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) defined: Option<Box<Defined>>,
+}
+
+/// State of the definition of a stream that exists at every site. A site keeps only its time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Defined {
+    /// Time of the last change of the settings that the sites take.
+    pub(crate) changed_ns: u64,
+    /// Agent that has last changed the stream.
+    pub(crate) author: String,
+    /// Sites that had these settings at their last answer.
+    pub(crate) confirmed: BTreeSet<String>,
 }
 
 const fn is_zero(number: &u64) -> bool {
@@ -150,6 +163,7 @@ impl StreamRow {
             was_copied: false,
             migration: None,
             mapped_by: None,
+            defined: None,
         }
     }
 

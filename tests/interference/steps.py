@@ -239,6 +239,15 @@ class Generator:
         store = self.store()
         return [*self.create(store, "mine", **settings), *self.look(store, "mine")]
 
+    def define(self):
+        """Asks the home to give every site a stream for the subjects of others, or to change theirs."""
+        _, *subjects = self.mostly([self.deal(USUAL_CLAIMS)], [("home", claim) for claim in CLAIMS])
+        marked = {"sources": [origin("mine", "*")], "metadata": {"glocal.at_sites": "true"}, "subjects": subjects}
+        other = self.pick(NAMES)
+        patch = self.request("home", f"API.STREAM.UPDATE.{other}", marked | {"sources": [origin(other, "*")]}, {"Glocal-Merge": "true"})
+        creation = self.request("home", "API.STREAM.CREATE.mine", {"name": "mine", **marked})
+        return [self.request("home", "API.STREAM.DELETE.mine"), creation, patch, *self.look("plant", "mine")]
+
     def shadow(self):
         """Makes a mirror that competes with that of the others for the direct gets at the site."""
         return self.create(
@@ -337,7 +346,7 @@ class Generator:
 G = Generator
 PUBLISHER_PLOTS = [G.guess, G.guess, G.count, G.schedule, G.batch, G.device, G.work]
 # One of these ends the first half of a round, so that its stream is there when the others act.
-STREAM_PLOTS = [G.claim, G.claim, G.forward, G.forward, G.forge_letter, G.copy, G.shadow, G.give_up]
+STREAM_PLOTS = [G.claim, G.claim, G.forward, G.forward, G.forge_letter, G.copy, G.shadow, G.give_up, G.define]
 NARROW_PLOTS = [G.claim, G.claim, G.forward, G.forge_letter]
 CONSUMER_PLOTS = [
     G.copy,

@@ -142,7 +142,7 @@ STREAM_SETTINGS = {
     "allow_batched": [True],
     "persist_mode": ["async"],
     "template_owner": ["orders"],
-    "metadata": [{"glocal.sender": "true"}, {"glocal.ignored": "subjects"}],
+    "metadata": [{"glocal.sender": "true"}, {"glocal.ignored": "subjects"}, {"glocal.at_sites": "true"}],
 }
 CONSUMER_SETTINGS = {
     "durable_name": CONSUMER_NAMES,

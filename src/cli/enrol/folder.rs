@@ -1,15 +1,18 @@
 //! Reads and writes the folder in which `glocal enrol` keeps one device's key and certificate. The folder is made under a hidden name, so
 //! it is either missing or complete.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::name::{Label, TenantId};
 use glocal_enroll::Chain;
+use glocal_fabric::diff::some;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 
 use crate::cli::join::keys::{CERTIFICATE, KEY, ROOT, agent_name, chain_in};
+use crate::cli::output::complain;
 
 pub(super) struct Folder {
     path: PathBuf,
@@ -26,6 +29,23 @@ pub(super) struct Folder {
 pub(super) fn prepare(out: &Path) -> anyhow::Result<()> {
     let made = make_directory(out, SECRET_DIRECTORY).and_then(|()| tempfile::tempdir_in(out));
     made.map(drop).with_context(|| format!("cannot write '{}'", out.display()))
+}
+
+/// Names the folders of a region's devices that the list lacks. A spreadsheet may have changed their names, as from `00701` to `701`.
+pub(super) fn warn_of_unlisted(out: &Path, prefix: &str, names: &[Label]) {
+    let listed: BTreeSet<_> = names.iter().map(Label::as_str).collect();
+    let entries =
+        out.read_dir().into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let is_of_device =
+        |name: &String| chain_in(&out.join(name)).is_ok_and(|chain| agent_name(&chain) == format!("{prefix}{name}"));
+    let left: BTreeSet<_> = entries.filter(|name| !listed.contains(name.as_str())).filter(is_of_device).collect();
+    if !left.is_empty() {
+        let advice = "they are not renewed; add them to the list, or revoke them and delete their folders";
+        complain(
+            "warning",
+            &format!("these devices have a folder, but are not in the list: {}; {advice}", some(left.iter())),
+        );
+    }
 }
 
 impl Folder {
@@ -45,6 +65,15 @@ impl Folder {
             folder.fault = folder.options().tls().err().map(|error| format!("{:#}", anyhow::Error::new(error)));
         }
         Ok(folder)
+    }
+
+    /// Makes this the folder of a new device. Unless `is_dry`, it deletes the old files.
+    pub(super) fn forget(&mut self, is_dry: bool) -> anyhow::Result<()> {
+        (self.chain, self.fault) = (None, None);
+        if is_dry || !self.path.exists() {
+            return Ok(());
+        }
+        std::fs::remove_dir_all(&self.path).with_context(|| format!("cannot delete '{}'", self.path.display()))
     }
 
     pub(super) fn fault(&self) -> Option<&str> {

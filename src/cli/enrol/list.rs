@@ -31,6 +31,9 @@ const HEADINGS: [&str; 17] = [
     "commonname",
     "id",
 ];
+/// Beginnings of the headings that spreadsheets make up, and of those of identifiers.
+const GENERIC_HEADINGS: [&str; 12] =
+    ["column", "col", "spalte", "colonne", "columna", "colonna", "kolom", "field", "feld", "eui", "mac", "ipv"];
 /// Words with which spreadsheets mark a sum or a missing value.
 const NO_NAMES: [&str; 8] = ["total", "sum", "na", "nan", "null", "none", "tbd", "unknown"];
 /// Number of rows among which the header is expected. Reports have a title above it.
@@ -153,6 +156,22 @@ fn simplified(heading: &str) -> String {
     heading.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
+/// Returns true if the first cell of a column looks unlike those of the other rows.
+fn is_unlike(first: &str, rest: &[&Row], index: usize) -> bool {
+    let stem = |cell: &str| {
+        cell.chars().take_while(|letter| letter.is_alphabetic()).flat_map(char::to_lowercase).collect::<String>()
+    };
+    let is_hex =
+        |cell: &str| has_digit(cell) && cell.chars().all(|letter| letter.is_ascii_hexdigit() || "-_".contains(letter));
+    let others = || rest.iter().map(|row| row.cell(index));
+    if others().any(|other| stem(other) == stem(first)) || is_hex(first) {
+        return false;
+    }
+    let common =
+        others().next().map(stem).filter(|common| rest.len() > 1 && others().all(|other| stem(other) == *common));
+    GENERIC_HEADINGS.contains(&stem(first).as_str()) || common.is_some() || rest.len() > 1 && others().all(is_hex)
+}
+
 /// Returns the first column that is in use, unless it looks like something else than names.
 fn guess_column(first: &Row, body: &[&Row]) -> Result<usize, Mistake> {
     let index = body.iter().filter_map(|row| row.cells.iter().position(|cell| !cell.is_empty())).min().unwrap_or(0);
@@ -161,7 +180,9 @@ fn guess_column(first: &Row, body: &[&Row]) -> Result<usize, Mistake> {
     let rest = body.get(1..).unwrap_or_default();
     let doubt = if first.filled() > 1 && rest.is_empty() {
         "the only line has several values, but each name needs a line of its own".to_owned()
-    } else if !rest.is_empty() && !has_digit(&first) && rest.iter().all(has_digit) {
+    } else if !rest.is_empty()
+        && (!has_digit(&first) && rest.iter().all(has_digit) || is_unlike(first.cell(index), rest, index))
+    {
         format!("'{}' may be a heading or a name", first.cell(index))
     } else if first.filled() > 1 && body.iter().all(is_number) {
         "the first column has only numbers, which may be names or not".to_owned()

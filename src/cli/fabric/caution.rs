@@ -32,7 +32,7 @@ pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
         let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
         for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()) {
             let title = format!("site {} of {}", site.name, tenant.id);
-            let Some(copies) = copies_at_home(control, tenant) else {
+            let Some(copies) = status_of_home(control, tenant).and_then(|status| status.waiting_copies) else {
                 complain(
                     "note",
                     &format!("only the home knows if {title} has a backlog; 'glocal stream list' shows it"),
@@ -46,14 +46,13 @@ pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     }
 }
 
-/// Returns the sources and mirrors in a tenant's main store (*home*) that have not caught up. Returns `None` unless this broker is the home
-/// and reports them.
-fn copies_at_home(control: &Control, tenant: &TenantPlan) -> Option<Vec<WaitingCopy>> {
+/// Returns the status of a tenant's main store (*home*). Returns `None` unless this broker is the home, and reports its copies.
+pub(super) fn status_of_home(control: &Control, tenant: &TenantPlan) -> Option<Status> {
     let status: Status =
         socket::ask(&control.installation.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
     let is_home = tenant.streams.as_ref()?.home.brokers().iter().any(|broker| broker.to_string() == status.node);
-    let is_serving = status.refused_streams.is_empty() && status.cell.is_none_or(|cell| cell.answers);
-    status.waiting_copies.filter(|_| is_home && is_serving)
+    let is_serving = status.refused_streams.is_empty() && status.cell.as_ref().is_none_or(|cell| cell.answers);
+    (is_home && is_serving && status.waiting_copies.is_some()).then_some(status)
 }
 
 fn warn_of_backlog(site: &str, WaitingCopy { stream, origin, state, lag, .. }: &WaitingCopy) {

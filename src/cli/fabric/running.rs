@@ -1,12 +1,11 @@
 //! The commands of `glocal fabric` that change a running fabric, such as `add` and `remove`. They run on the machine of the
 //! *controller*, the broker that manages it.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::directory::Change;
-use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_cas, dropped_grants, removals, with_own_cas};
+use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_grants, removals};
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
@@ -15,16 +14,18 @@ use glocal_fabric::inspect::date;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, Ca};
 use glocal_fabric::plan::{BadName, EdgePlan, TenantPlan, label_name, node_name, site_name, tenant_name};
-use glocal_fabric::{Above, Options, Plan, authorities};
+use glocal_fabric::{Plan, authorities};
 use serde_json::{Value, json};
 
-use super::caution::{warn_of_backlogs, warn_of_single_port};
+use super::caution::warn_of_backlogs;
 use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
 use crate::cli::failure::with_hint;
 use crate::cli::input::{agrees, is_interactive};
 use crate::cli::output::{Out, complain, note};
-use crate::cli::{WithHint as _, input, sites, usage};
+use crate::cli::{WithHint as _, sites, usage};
 
+pub(super) mod apply;
+mod region;
 mod site;
 
 /// Flags of all these commands.
@@ -113,12 +114,13 @@ Examples:
   glocal fabric remove broker plant/b1
   glocal fabric remove edge plant/b1 lab/b2              or by the name that 'glocal edges' shows
   glocal fabric remove site beta plant                   warns of messages that the home has not copied
+  glocal fabric remove region plant                      a closed site, with its brokers and clients
 
-The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to a tenant.
-Stored messages stay at their home or site.")]
+The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to a tenant,
+and the certificates of a region's clients. Stored messages stay at their home or site.")]
 pub(super) struct RemoveArgs {
     /// Kind of the thing to remove.
-    #[arg(value_parser = ["tenant", "broker", "edge", "site"])]
+    #[arg(value_parser = ["tenant", "broker", "edge", "site", "region"])]
     kind: String,
     /// Its name. For an edge, also the first of its two brokers. For a site, its tenant.
     name: String,
@@ -128,6 +130,9 @@ pub(super) struct RemoveArgs {
     /// Does not ask on a terminal.
     #[arg(short, long)]
     yes: bool,
+    /// Removes a region although messages may be left at its sites.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -239,7 +244,14 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         }
         (_, None) => (None, None),
     };
+    if args.force && kind != "region" {
+        return Err(usage("--force is only for a region", "leave it out"));
+    }
     let control = args.common.change.control()?;
+    if kind == "region" {
+        let region = label_name(name).map_err(wrong)?;
+        return control.installation.as_owner(|| region::remove(&control, &region, args));
+    }
     let edit = |draft: &mut Draft| match (kind.as_str(), &site) {
         (_, Some(site)) => Ok(draft.remove_site(&tenant_id(draft.before(), name)?, site)?),
         ("tenant", _) => tenant_id(draft.before(), name).map(|id| draft.remove_tenant(&id)),
@@ -259,6 +271,7 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         }
         let changed = control.edit(edit)?;
         tell_remains(draft.before(), kind, name);
+        region::tell_of_clients(draft.before(), &new);
         let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
         control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
     })
@@ -306,66 +319,6 @@ fn confirm(lost: &[String]) -> anyhow::Result<()> {
         return Ok(());
     }
     Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to go on"))
-}
-
-/// Applies a plan to the running fabric; by default the controller's own file.
-pub(super) fn apply(file: Option<&Path>, options: Options, yes: bool, common: &Common) -> anyhow::Result<ExitCode> {
-    let Options { above, rotate, .. } = options;
-    let control = common.change.control().map_err(|error| match file {
-        Some(_) => {
-            usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller")
-        }
-        None => error,
-    })?;
-    let read = |file| anyhow::Ok(with_own_cas(&input::read_plan_text(file)?, file)?);
-    let (given, own_cas) = file.map(read).transpose()?.unzip();
-    control.installation.as_owner(|| {
-        let directory = &control.directory;
-        directory.add_own_cas(&own_cas.unwrap_or_default())?;
-        let text = given.map_or_else(|| directory.edited_text(), Ok)?;
-        let new = directory.parse(&text).map_err(advised)?;
-        control.check_release(&text)?;
-        // A controller that has just started may be about to learn of changes that the directory has missed.
-        drop(control.turn()?);
-        let list_lost = || {
-            let mut lost = removals(&directory.applied()?, &new);
-            // The first apply may have ended before it signed a bundle.
-            if let Ok(bundle) = directory.bundle() {
-                lost.extend(dropped_cas(&bundle, &new));
-                lost.extend(dropped_grants(&bundle, &new));
-            }
-            anyhow::Ok(lost)
-        };
-        let lost = list_lost()?;
-        let further = match &above {
-            Above::Bundle(file) => Some(file.as_path()),
-            Above::Version(_) => None,
-        };
-        let missed = directory.missed(further)?;
-        for difference in missed.iter().flat_map(|missed| &missed.differences) {
-            note(&format!("since this directory's last apply: {difference}"));
-        }
-        let old = directory.applied()?;
-        warn_of_backlogs(&control, &old, &new);
-        // A script may change the configuration after the plan, so only a terminal asks about the port.
-        let asks_about_port = warn_of_single_port(&control, &old, &new) && is_interactive();
-        if (!lost.is_empty() || missed.is_some() || asks_about_port) && !yes {
-            if missed.is_some() {
-                note("the apply undoes each of these changes that the plan lacks; 'glocal fabric recover' adds them");
-            }
-            let undone = missed.as_ref().map(|missed| missed.undone_by(&new)).unwrap_or_default();
-            confirm(&[lost.clone(), undone].concat())?;
-        }
-        let turn = control.turn()?;
-        anyhow::ensure!(list_lost()? == lost, "another command has changed the fabric meanwhile");
-        let before = directory.bundle().ok();
-        let change = Change { plan: Some(text), above: Some(above), rotate, ..control.change() };
-        let changed = turn.apply(Change { is_repair: missed.is_some(), ..change }).map_err(advised)?;
-        let after = directory.bundle()?;
-        drop(turn);
-        let differences = before.map(|before| glocal_fabric::diff::diff(&before, &after)).unwrap_or_default();
-        control.conclude(&changed, &differences, json!({"differences": differences}), common.json)
-    })
 }
 
 pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {

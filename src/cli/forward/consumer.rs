@@ -95,7 +95,9 @@ impl Consumer {
         // A purge moves the consumer over the messages that it deletes. Only the number of deliveries shows that.
         let may_be_purged = delivered.stream_seq < state.first_seq;
         match delivered.consumer_seq.checked_sub(delivery) {
-            Some(later) if may_be_purged && (later == 0 || !self.is_filtered()) => position.min(counted.saturating_add(later)),
+            Some(later) if may_be_purged && (later == 0 || !self.is_filtered()) => {
+                position.min(counted.saturating_add(later))
+            }
             _ => position,
         }
     }

@@ -31,7 +31,8 @@ pub(super) fn fault(error: &StreamError) -> Option<String> {
         _ if error.kind() == Some(ErrorKind::MessageTooLarge) => Some("max_payload, or its stream's max_msg_size"),
         _ => None,
     };
-    let limit = limit.map(|key| format!(", because with the forward's headers it exceeds its {key}")).unwrap_or_default();
+    let limit =
+        limit.map(|key| format!(", because with the forward's headers it exceeds its {key}")).unwrap_or_default();
     is_fault.then(|| shortened(&format!("the receiver cannot take it{limit}: {error}")))
 }
 

@@ -4,11 +4,13 @@
 use std::process::ExitCode;
 
 use glocal_core::name::TenantId;
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::status::Status;
 use glocal_node::ops::protocol::streams::{Action, Confirmed};
 
 use super::operate::{Common, ask};
-use crate::cli::output;
-use crate::cli::socket::Received;
+use crate::cli::output::{self, complain};
+use crate::cli::socket::{self, Received};
 
 /// Arguments of `glocal stream confirm`.
 #[derive(Debug, clap::Args)]
@@ -29,8 +31,18 @@ pub(super) struct Args {
 
 /// Runs the command.
 pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
-    let answer: Received<Confirmed> = ask(common.broker, Action::Confirm, tenant.as_ref())?;
+    let answer: Received<Confirmed> = ask(common.broker.clone(), Action::Confirm, tenant.as_ref())?;
     let names = answer.report.confirmed;
+    let status = common.broker.socket().and_then(|path| socket::ask::<Status>(&path, &Request::Status(None)));
+    let is_confirmed =
+        |stream: &&String| stream.split('/').next().is_some_and(|id| names.iter().any(|name| name == id));
+    for stream in status.iter().flat_map(|status| &status.expected_streams).filter(is_confirmed) {
+        let remedy = "create it here with --site, or at the home with --at-sites --update";
+        complain(
+            "warning",
+            &format!("the home still expects the stream {stream}, whose messages may now be stored nowhere; {remedy}"),
+        );
+    }
     let text = match (names.as_slice(), tenant) {
         ([], None) => "this broker misses no streams; nothing was changed".to_owned(),
         ([], Some(tenant)) => format!("this broker misses no streams of {tenant}; nothing was changed"),

@@ -19,7 +19,7 @@ const FIRST_CONTACT: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(25);
 
 /// Parses `NAME[@SITE][=FILTER]`.
-pub(super) fn origin(text: &str) -> Result<Source, String> {
+pub(crate) fn origin(text: &str) -> Result<Source, String> {
     let (origin, filter) = text.split_once('=').map_or((text, None), |(origin, filter)| (origin, Some(filter)));
     // A list would pass for one odd name, or for one odd filter.
     if origin.contains(',') || text.split_once(',').is_some_and(|(_, rest)| rest.contains('@')) {
@@ -35,7 +35,7 @@ pub(super) fn origin(text: &str) -> Result<Source, String> {
 }
 
 /// Returns an origin as [`origin`] reads it.
-pub(super) fn show_origin(source: &Source) -> String {
+pub(crate) fn show_origin(source: &Source) -> String {
     match source.filter_subject.as_str() {
         "" => source.to_string(),
         filter => format!("{source}={filter}"),

@@ -7,20 +7,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use glocal_client::{ConsumerConfig, ConsumerInfo, Discard, ErrorKind, Retention, Source, StreamConfig, StreamError};
-use glocal_core::home::subjects_collide;
-use glocal_core::jetstream::{ORDER_KEY, SYNC_KEY};
+use glocal_client::{ConsumerConfig, ConsumerInfo, ErrorKind, Retention, StreamConfig, StreamError};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
-use glocal_core::name::RawFilter;
-use glocal_core::sender::SENDER_KEY;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::copies::{kept, origin, warn_of_ended, warn_of_origins};
+use super::at_sites;
+use super::copies::{warn_of_ended, warn_of_origins};
 use super::home::{Home, name};
-use super::put::schedules_of;
 use super::report::{origins, subjects};
-use super::units::{duration, size};
+use super::settings::{Given, Limits, Origins, Reader, consumer_defaults, dead_letter_stream, subjects_of};
 use crate::cli::failure::with_hint;
 use crate::cli::output::complain;
 use crate::cli::topic::{self, Topics};
@@ -34,6 +30,7 @@ Examples:
   glocal stream create intake --sender                    records who has written each message
   glocal stream create events --max-age 30d --update      changes one setting
   glocal stream create telemetry --topic '+/telemetry'    stores topics of MQTT
+  glocal stream create readings --at-sites                each site stores its own, and the home collects them
   glocal stream create readings --site plant              a log that the site keeps itself
   glocal stream create readings --source readings@plant   collects it at the home
   glocal stream create readings --source 'readings@*'     collects it from every site
@@ -77,77 +74,13 @@ pub(super) struct Args {
     #[arg(long, requires = "update", conflicts_with = "sender")]
     no_sender: bool,
     #[command(flatten)]
+    sites: at_sites::Args,
+    #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
     origins: Origins,
     #[command(flatten)]
     reader: Reader,
-}
-
-#[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Copies")]
-struct Origins {
-    /// Stream to collect, as NAME@SITE or NAME@SITE=FILTER; repeat for more. The site may be 'home', or '*' for all sites. With --update,
-    /// these replace the present sources.
-    #[arg(long, value_name = "ORIGIN", value_parser = origin)]
-    source: Vec<Source>,
-    /// With --update: ends all sources. The collected messages stay.
-    #[arg(long, requires = "update", conflicts_with = "source")]
-    no_sources: bool,
-    /// Stream to repeat with its sequences, as NAME@SITE or NAME@SITE=FILTER. A mirror takes no other messages.
-    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with_all = ["source", "no_sources", "subject", "topic"])]
-    mirror: Option<Source>,
-}
-
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-struct Limits {
-    /// Maximum age of a message, such as 7d.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    max_age: Option<u64>,
-    /// Maximum number of messages.
-    #[arg(long, value_name = "N")]
-    max_messages: Option<u64>,
-    /// Maximum size of all messages, such as 100MiB.
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    max_bytes: Option<u64>,
-    /// Time in which a repeated message id is recognised; 2m by default.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    duplicate_window: Option<u64>,
-}
-
-#[derive(Debug, Default, PartialEq, clap::Args)]
-#[command(next_help_heading = "Consumer")]
-struct Reader {
-    /// Name of the consumer; 'workers' by default.
-    #[arg(short, long, value_name = "NAME", value_parser = name)]
-    consumer: Option<String>,
-    /// Subjects that the consumer reads; repeat for more. The default is all.
-    #[arg(long, value_name = "FILTER")]
-    filter: Vec<String>,
-    /// Topics that the consumer reads, as a filter of MQTT; repeat for more.
-    #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
-    filter_topic: Vec<Topics>,
-    /// Time for a worker to acknowledge a message; 30s by default. A list has one time per delivery.
-    #[arg(long, value_name = "DURATION", value_delimiter = ',', value_parser = lease)]
-    lease: Vec<u64>,
-    /// Number of deliveries after which a message is a dead letter; 5 by default.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    deliveries: Option<u32>,
-    /// Delivers a message only when the one before it on its subject is done.
-    #[arg(long)]
-    ordered: bool,
-    /// Answers that wait for the disk: 'all' by default, only those to 'acks', or 'none'. After a crash, the last two can repeat the
-    /// deliveries of 100 ms, and 'none' also finished jobs.
-    #[arg(long, value_name = "ANSWERS", value_parser = ["all", "acks", "none"], hide_possible_values = true)]
-    sync: Option<String>,
-}
-
-/// Parses a lease. The home would take 0 for its default.
-fn lease(text: &str) -> Result<u64, String> {
-    match duration(text)? {
-        0 => Err("a lease must be longer than 0; without --lease, it is 30s".to_owned()),
-        ns => Ok(ns),
-    }
 }
 
 /// Stream or consumer that the command has dealt with.
@@ -175,6 +108,7 @@ pub(super) async fn run(home: &Home, mut args: Args) -> anyhow::Result<ExitCode>
     topic::warn_of(&args.reader.filter, "--filter-topic");
     args.subject.extend(subjects_of(&args.topic));
     args.reader.filter.extend(subjects_of(&args.reader.filter_topic));
+    args.sites.check(home).await?;
     let mut parts = Vec::new();
     if let Err(error) = make(home, &args, &mut parts).await {
         for part in parts.iter().rev() {
@@ -190,19 +124,8 @@ pub(super) async fn run(home: &Home, mut args: Args) -> anyhow::Result<ExitCode>
     if args.origins.copies() {
         warn_of_origins(home, &args.stream).await;
     }
+    args.sites.conclude(home, &args.stream, args.update).await?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the subjects for filters of MQTT. No stream can have the subject `>`, so `#` becomes two.
-fn subjects_of(topics: &[Topics]) -> Vec<String> {
-    let filters = topics.iter().flat_map(|Topics(filters)| filters).map(RawFilter::as_str);
-    filters.flat_map(|filter| if filter == ">" { vec!["*", "*.>"] } else { vec![filter] }).map(str::to_owned).collect()
-}
-
-/// Returns true if two texts are subjects that take a common name.
-fn collide(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).ok());
-    one.zip(other).is_some_and(|(one, other)| subjects_collide(&one, &other))
 }
 
 /// Deletes a new stream, or restores the settings of an old one.
@@ -225,18 +148,16 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
 /// Makes the parts one after the other, and adds each to `parts`.
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, limits, reader, .. } = args;
-    let schedules = [format!("{}.>", schedules_of(stream))];
-    let mut defaults = StreamConfig::new(stream).discard(if args.queue { Discard::New } else { Discard::Old });
-    if !args.origins.copies() {
-        defaults = defaults.subjects([stream, &format!("{stream}.>"), &schedules[0]]).allow_msg_schedules(true);
-    }
     let mut given = Given {
         subjects: (!args.subject.is_empty()).then(|| args.subject.clone()),
         origins: args.origins.clone(),
         is_queue: args.queue,
+        is_log: false,
         stores_sender: (args.sender || args.no_sender).then_some(args.sender),
+        at_sites: args.sites.mark(),
         limits: Limits::default(),
     };
+    let mut defaults = given.defaults(stream);
     let has_consumer = *reader != Reader::default() || needs_workers(home, args).await;
     // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
     let defers_limits = args.update && has_consumer;
@@ -251,7 +172,7 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
         Change::Updated(old) => old.subjects != config.subjects,
         change => matches!(change, Change::Created),
     };
-    if has_new_subjects {
+    if has_new_subjects && !at_sites::is_marked(&config) {
         warn_of_devices(home, &config).await;
     }
     parts.push(part);
@@ -288,18 +209,10 @@ async fn needs_workers(home: &Home, args: &Args) -> bool {
 /// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
 async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, reader, .. } = args;
-    let schedules = format!("{}.>", schedules_of(stream));
-    let mut defaults = ConsumerConfig::durable(reader.consumer.as_deref().unwrap_or("workers")).max_deliver(5);
-    // Collected messages keep the subjects of their origins.
-    if config.sources.is_empty() {
-        defaults = defaults.filter_subjects(config.subjects.iter().filter(|one| **one != schedules));
-    }
+    let mut defaults = consumer_defaults(config, reader.consumer.as_deref().unwrap_or("workers"));
     let old = home.streams.consumer_info(stream, &defaults.name).await;
     let old = home.found(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
-    let dead = format!("{stream}-dead");
-    let uses_dead = old.as_ref().is_none_or(|old| old.config.dead_letter_subject() == Some(&dead));
-    // A log keeps dead messages in place. A redriven copy would reach its other consumers twice.
-    if config.retention == Retention::WorkQueue && uses_dead {
+    if let Some(dead) = dead_letter_stream(config, old.as_ref().map(|old| &old.config)) {
         let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &Given::default(), false).await?;
         parts.push(part);
         defaults = defaults.dead_letter(dead);
@@ -319,7 +232,7 @@ async fn ensure_stream(
     let about = format!("stream {stream}");
     let old = home.found(&about, home.streams.stream_info(&stream).await, ErrorKind::StreamNotFound)?;
     let mut config = old.as_ref().map_or(defaults, |info| info.config.clone());
-    given.apply(&mut config);
+    given.apply(&mut config, home.site().is_none());
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, may_update)?
     {
@@ -352,7 +265,7 @@ async fn ensure_stream(
 }
 
 /// Returns true for a log that keeps all messages of its sources. No publisher notices when it has filled the quota.
-fn grows_unseen(config: &StreamConfig) -> bool {
+pub(crate) fn grows_unseen(config: &StreamConfig) -> bool {
     let has_age = config.max_age.is_some_and(|age| !age.is_zero());
     let has_limit =
         has_age || config.max_bytes.is_some() || config.max_msgs.is_some() || config.max_msgs_per_subject.is_some();
@@ -362,8 +275,14 @@ fn grows_unseen(config: &StreamConfig) -> bool {
 /// Says where the messages of a stream come from.
 fn inputs(config: &StreamConfig) -> String {
     let own = (!config.subjects.is_empty()).then(|| subjects(config.subjects.iter().map(String::as_str)));
-    let inputs =
-        [("for", own), ("from", origins(&config.sources)), ("as a mirror of", origins(config.mirror.as_slice()))];
+    let sources = Vec::from_iter(at_sites::own_sources(config).cloned());
+    let everywhere = at_sites::is_marked(config).then(|| "every site".to_owned());
+    let inputs = [
+        ("for", own),
+        ("from", origins(&sources)),
+        ("as a mirror of", origins(config.mirror.as_slice())),
+        ("at", everywhere),
+    ];
     let inputs = inputs.into_iter().filter_map(|(word, input)| Some(format!("{word} {}", input?)));
     inputs.collect::<Vec<_>>().join(", and ")
 }
@@ -413,7 +332,7 @@ async fn warn_of_devices(home: &Home, StreamConfig { name, subjects, .. }: &Stre
     }
     let Some(site) = home.site_without_stream(subjects).await else { return };
     let risk = "a cut refuses their messages, and in MQTT 3.1.1 all later ones wait";
-    let remedy = format!("create it with --site {site}, too, and copy it to the home with --source {name}@{site}");
+    let remedy = "with --at-sites --update, each site stores them, too";
     complain("warning", &format!("if MQTT devices at the site {site} publish for stream {name}, {risk}; {remedy}"));
 }
 
@@ -443,93 +362,5 @@ fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) 
 impl Part {
     fn unchanged(stream: String, about: &str, info: &Value) -> Self {
         Self { stream, info: info.clone(), line: format!("{about} exists"), change: Change::None }
-    }
-}
-
-/// Settings of a stream that the user has given. All others keep their values.
-#[derive(Default)]
-struct Given {
-    subjects: Option<Vec<String>>,
-    origins: Origins,
-    is_queue: bool,
-    stores_sender: Option<bool>,
-    limits: Limits,
-}
-
-impl Given {
-    fn apply(&self, config: &mut StreamConfig) {
-        self.origins.apply(config);
-        if let Some(subjects) = &self.subjects {
-            config.subjects.clone_from(subjects);
-            let schedules = format!("{}.>", schedules_of(&config.name));
-            // A subject with a leading wildcard can overlap the subject for schedules, which is then left out.
-            let has_room = !subjects.iter().any(|subject| collide(subject, &schedules));
-            if has_room && (config.sources.is_empty() || config.allow_msg_schedules) {
-                config.subjects.push(schedules);
-            }
-        }
-        if self.is_queue {
-            config.retention = Retention::WorkQueue;
-        }
-        match self.stores_sender {
-            Some(true) => config.metadata.insert(SENDER_KEY.to_owned(), "true".to_owned()),
-            Some(false) => config.metadata.remove(SENDER_KEY),
-            None => None,
-        };
-        self.limits.apply(config);
-    }
-}
-
-impl Origins {
-    /// Returns true if the user has named an origin.
-    const fn copies(&self) -> bool {
-        !self.source.is_empty() || self.mirror.is_some()
-    }
-
-    fn apply(&self, config: &mut StreamConfig) {
-        if !self.source.is_empty() || self.no_sources {
-            config.sources = self.source.iter().map(|given| kept(given, &config.sources)).collect();
-        }
-        if let Some(given) = &self.mirror {
-            config.mirror = Some(kept(given, &config.mirror));
-        }
-    }
-}
-
-impl Limits {
-    fn apply(&self, config: &mut StreamConfig) {
-        config.max_age = self.max_age.map(Duration::from_nanos).or(config.max_age);
-        config.max_msgs = self.max_messages.or(config.max_msgs);
-        config.max_bytes = self.max_bytes.or(config.max_bytes);
-        config.duplicate_window = self.duplicate_window.map(Duration::from_nanos).or(config.duplicate_window);
-    }
-
-    /// Lowers the duplicate window to the maximum age unless the user has given one, as the home does for a new stream.
-    fn fit_window(&self, config: &mut StreamConfig) {
-        if let (None, Some(age)) = (self.duplicate_window, config.max_age.filter(|age| !age.is_zero())) {
-            config.duplicate_window = config.duplicate_window.map(|window| window.min(age));
-        }
-    }
-}
-
-impl Reader {
-    fn apply(&self, mut config: ConsumerConfig) -> ConsumerConfig {
-        if !self.filter.is_empty() {
-            config = config.filter_subjects(&self.filter);
-        }
-        let leases: Vec<_> = self.lease.iter().copied().map(Duration::from_nanos).collect();
-        if let Some(&first) = leases.first() {
-            config.ack_wait = Some(first);
-            config.backoff = if leases.len() > 1 { leases } else { Vec::new() };
-        }
-        config.max_deliver = self.deliveries.map(u64::from).or(config.max_deliver);
-        if self.ordered && config.max_ack_pending_per_subject != Some(1) {
-            // NATS clients that read the configuration and write it back keep only the metadata.
-            config = config.max_ack_pending_per_subject(1).metadata(ORDER_KEY, "1");
-        }
-        if let Some(sync) = &self.sync {
-            config = config.metadata(SYNC_KEY, sync);
-        }
-        config
     }
 }

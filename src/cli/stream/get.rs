@@ -1,6 +1,7 @@
 //! `glocal stream get`: reads stored messages without a consumer.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use glocal_client::{ErrorKind, Headers, OpenError, Sealer, StoredMessage};
 use serde_json::{Value, json};
@@ -9,16 +10,20 @@ use super::damage;
 use super::home::{Home, is_damage, name};
 use super::units::show_time;
 use crate::cli::message::object;
-use crate::cli::output::{Out, counted, escape};
+use crate::cli::output::{Out, complain, counted, escape};
 use crate::cli::sealing::{OpenArgs, facts, refused, warn_refused};
 
 const EXAMPLES: &str = "\
 Examples:
   glocal stream get events                                prints 'sequence subject payload' lines
+  glocal stream get events --follow                       also waits for new messages
   glocal stream get events --from 100 --count 10
   glocal stream get events --last --subject events.door   the newest message of a subject
   glocal stream get images 7 --raw > cat.png
   glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
+
+/// Shortest and longest pause of `--follow` between two looks for a new message.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
 
 /// Arguments of `glocal stream get`.
 #[derive(Debug, clap::Args)]
@@ -43,11 +48,20 @@ pub(super) struct Args {
     /// Maximum number of messages.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
+    /// Waits for new messages, also through restarts, until you end the command.
+    #[arg(short, long, conflicts_with_all = ["sequence", "last"])]
+    follow: bool,
     /// Prints the unchanged payloads. A line end follows each, unless you ask for one message.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]
     open: OpenArgs,
+}
+
+impl Args {
+    pub(super) const fn follows(&self) -> bool {
+        self.follow
+    }
 }
 
 /// Runs the command.
@@ -71,12 +85,38 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let raw_end = if args.count == Some(1) { "" } else { "\n" };
     let mut from = args.from;
     for _ in 0..args.count.unwrap_or(u64::MAX) {
-        let Some(entry) = Entry::next(home, &args.stream, &args.subject, &mut from).await? else { break };
+        let entry = if args.follow {
+            Some(await_next(home, &args, &mut from).await?)
+        } else {
+            Entry::next(home, &args.stream, &args.subject, &mut from).await?
+        };
+        let Some(entry) = entry else { break };
         let Some(entry) = entry.accept(sealer.as_ref()) else { continue };
         entry.print(&mut out, home.json, args.raw.then_some(raw_end))?;
     }
     none_refused(sealer.as_ref())?;
     out.finish()
+}
+
+/// Waits for the next matching message. It needs no consumer, and so no further rights.
+async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<Entry> {
+    let (mut pause, longest) = PAUSES;
+    let mut last_seq = None;
+    loop {
+        if let Some(entry) = Entry::next(home, &args.stream, &args.subject, from).await? {
+            return Ok(entry);
+        }
+        // No message up to that sequence matches, so the next search begins after it.
+        *from = last_seq.map_or(*from, |seq: u64| seq.saturating_add(1).max(*from));
+        tokio::time::sleep(pause).await;
+        pause = longest.min(2 * pause);
+        let info = if pause == longest { home.info_if_told(&args.stream).await } else { None };
+        last_seq = info.map(|info| info.state.last_seq);
+        if let Some(seq) = last_seq.filter(|seq| *from > args.from && seq.saturating_add(1) < *from) {
+            complain("warning", &format!("the stream has gone back to message {seq}, as after a restore"));
+            *from = seq + 1;
+        }
+    }
 }
 
 /// Fails if a message was skipped, because the output is then incomplete.
@@ -117,13 +157,17 @@ impl Entry {
     /// Reads the first matching message from sequence `from` on, and moves `from` behind it.
     pub(super) async fn next(home: &Home, stream: &str, filter: &str, from: &mut u64) -> anyhow::Result<Option<Self>> {
         let which = json!({ "seq": from, "next_by_subj": filter });
-        let entry = match home.streams.message(stream, which.clone()).await {
-            Ok(message) => Self::from(message),
-            Err(error) if error.kind() == Some(ErrorKind::NoMessage) => return Ok(None),
-            Err(error) => return Err(damage::advised(home, stream, &which, error).await),
+        let entry = loop {
+            match home.streams.message(stream, which.clone()).await {
+                Ok(message) => break Some(Self::from(message)),
+                Err(error) if error.kind() == Some(ErrorKind::NoMessage) => break None,
+                Err(error) if error.is_outage() => home.outlast(stream, error).await?,
+                Err(error) => return Err(damage::advised(home, stream, &which, error).await),
+            }
         };
-        *from = entry.seq.saturating_add(1);
-        Ok(Some(entry))
+        home.note_answer();
+        *from = entry.as_ref().map_or(*from, |entry| entry.seq.saturating_add(1));
+        Ok(entry)
     }
 
     /// Replaces subject and payload by the signed ones.

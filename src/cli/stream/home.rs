@@ -95,6 +95,11 @@ pub(crate) struct Home {
 }
 
 impl Home {
+    /// Returns the connection of a command that uses only the home, and fails in an outage.
+    pub(crate) fn new(client: Client, timeout: Duration, json: bool) -> Self {
+        Self { streams: client.streams(timeout), client, json, timeout, outage: None, is_in_vain: Cell::new(false) }
+    }
+
     /// Returns the site that the command uses. Returns `None` for the home.
     pub(crate) fn site(&self) -> Option<&str> {
         self.streams.site_name().filter(|site| *site != SiteName::HOME)
@@ -142,12 +147,12 @@ impl Home {
     }
 
     /// Sends a request of the JetStream API.
-    pub(super) async fn ask(&self, about: &str, request: &str, body: Value) -> anyhow::Result<Value> {
+    pub(crate) async fn ask(&self, about: &str, request: &str, body: Value) -> anyhow::Result<Value> {
         self.repeat(about, || self.streams.api(request, body.clone())).await
     }
 
     /// Returns the answer to a request, or `None` for an error of the kind `missing`.
-    pub(super) fn found<T>(
+    pub(crate) fn found<T>(
         &self,
         about: &str,
         answer: Result<T, StreamError>,
@@ -165,7 +170,7 @@ impl Home {
     }
 
     /// Sends a request. A reconnecting command retries it until an outage is over.
-    pub(super) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
+    pub(crate) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<T, StreamError>>,
     {
@@ -203,7 +208,7 @@ impl Home {
     }
 
     /// Returns the information about a stream for a warning. The command must work without it, also for a client that may not ask.
-    pub(super) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
+    pub(crate) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
         let info = tokio::time::timeout(GLANCE, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
     }
@@ -230,14 +235,7 @@ impl Home {
             return None;
         }
         let streams = self.streams.at_site(&site_of_broker(&self.client).await?).ok()?;
-        Some(Self {
-            client: self.client.clone(),
-            streams,
-            json: self.json,
-            timeout: self.timeout,
-            outage: None,
-            is_in_vain: Cell::new(false),
-        })
+        Some(Self { streams, ..Self::new(self.client.clone(), self.timeout, self.json) })
     }
 
     /// Returns the name of the stream that stores a subject.

@@ -8,6 +8,7 @@ use glocal_core::jetstream::SYNC_KEY;
 use glocal_core::sender::SENDER_KEY;
 use serde_json::{Value, json};
 
+use super::at_sites;
 use super::consumer::state;
 use super::copies::{self, show_origin};
 use super::home::{Home, at, name, number};
@@ -79,6 +80,7 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("kind", Some(kind(config))),
         ("site", home.site().map(str::to_owned)),
         ("subjects", Some(own_subjects(config))),
+        ("at-sites", at_sites::is_marked(config).then(|| "yes".to_owned())),
         ("sources", origins(&config.sources)),
         ("mirror", origins(config.mirror.as_slice())),
         ("messages", Some(state.messages.to_string())),
@@ -99,6 +101,7 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         "site": home.site(),
         "sources": answer.get("sources"),
         "mirror": answer.get("mirror"),
+        "sites": answer.get("sites"),
         "config": answer.get("config"),
         "created": answer.get("created"),
         "state": answer.get("state"),
@@ -106,6 +109,7 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     }));
     output::print(home.json, &all, |out| {
         out.table(&["", ""], &facts)?;
+        at_sites::print(out, &info)?;
         copies::print(out, info.copies())?;
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
         further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())

@@ -77,6 +77,16 @@ pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -
     Ok(Some(Latest::of(name, is_renewal, UnixTime(name.not_before.0 + pki::BACKDATE_SECONDS))))
 }
 
+/// Returns the leaves of an agent's other keys than its latest one. Most agents have none, and their files are not decoded.
+pub(crate) fn earlier_leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Vec<Chain> {
+    let path = path(directory, tenant, agent);
+    let has_several = std::fs::read_to_string(&path).is_ok_and(|text| text.matches("-----BEGIN").count() > 1);
+    let mut leaves = if has_several { read(&path).unwrap_or_default() } else { Vec::new() };
+    let mut keys = std::collections::BTreeSet::from([leaves.first().and_then(Chain::key)]);
+    leaves.retain(|leaf| keys.insert(leaf.key()));
+    leaves
+}
+
 /// Returns the leaves of an agent, without their CAs: those that it has got here, and the one that a plan has made.
 pub(crate) fn leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, FileError> {
     let planned = directory.path(format!("agents/{tenant}/{}@{}.pem", agent.agent(), agent.region()));

@@ -23,6 +23,20 @@ impl Directory {
         items
     }
 
+    /// Returns a line for each setting that a plan changes, and that the difference of two bundles does not show.
+    #[must_use]
+    pub fn changes_beside_bundle(&self, plan: &str) -> Vec<String> {
+        let (old, new) = (tables(&self.text(APPLIED_PLAN).unwrap_or_default()), tables(plan));
+        let mut lines = Vec::new();
+        for (title, before, after) in new.iter().filter_map(|(title, after)| Some((title, old.get(title)?, after))) {
+            let place = if title.is_empty() { String::new() } else { format!("{title}: ") };
+            for (key, from, to) in changed(before, after).filter(|(key, ..)| !is_in_bundle(title, key)) {
+                lines.push(format!("~ {place}{key}: {from} -> {to}"));
+            }
+        }
+        lines
+    }
+
     /// Returns an item for each new revocation.
     pub(super) fn describe_revocations(&self, revocations: &Revocations) -> Vec<String> {
         let mut items: Vec<_> =
@@ -53,13 +67,33 @@ fn of_plans(old: &str, new: &str) -> Vec<String> {
             continue;
         };
         let place = if title.is_empty() { String::new() } else { format!(" of {title}") };
-        let added = settings.keys().filter(|key| !before.contains_key(*key));
-        for key in before.keys().chain(added).filter(|key| before.get(*key) != settings.get(*key)) {
-            let [from, to] = [before, settings].map(|of| of.get(key).map_or("not set", String::as_str));
+        for (key, from, to) in changed(before, settings) {
             items.push(format!("plan: changed {key}{place} from {from} to {to}"));
         }
     }
     items
+}
+
+/// Returns each key that differs, with both values.
+fn changed<'t>(
+    before: &'t BTreeMap<String, String>,
+    after: &'t BTreeMap<String, String>,
+) -> impl Iterator<Item = (&'t str, &'t str, &'t str)> {
+    let added = after.keys().filter(|key| !before.contains_key(*key));
+    before.keys().chain(added).filter(|key| before.get(*key) != after.get(*key)).map(move |key| {
+        let [from, to] = [before, after].map(|of| of.get(key).map_or("not set", String::as_str));
+        (key.as_str(), from, to)
+    })
+}
+
+fn is_in_bundle(title: &str, key: &str) -> bool {
+    match title.split(' ').next().unwrap_or_default() {
+        "" => ["fabric", "max_payload", "resigner", "superusers", "mqtt"].contains(&key),
+        "node" => key == "tenants",
+        "edge" => ["tenants", "metered"].contains(&key),
+        "tenant" => key != "name",
+        _ => true,
+    }
 }
 
 /// A plan that cannot be read has no settings, so all of the next one count as added.

@@ -161,6 +161,10 @@ impl Draft {
         let id = section.tenant.as_str();
         let text = render_part(&TenantAnswer { version: 0, digest: [0; 32], part: section.rules_part() });
         let part: DocumentMut = text.parse().unwrap_or_default();
+        if let Some(table) = self.find("tenant", "id", id) {
+            table.remove("unlisted");
+            table.extend(part.get("unlisted").map(|item| ("unlisted", item.clone())));
+        }
         for (kind, owner) in [("rule", "tenant"), ("grant", "from")] {
             self.remove(kind, owner, id);
             for rendered in part.get(kind).and_then(Item::as_array_of_tables).into_iter().flatten() {

@@ -4,6 +4,7 @@
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::diff::some;
 use glocal_fabric::plan::TenantPlan;
+use glocal_fabric::plan::exact_size;
 use toml_edit::{ArrayOfTables, Item, Table, value};
 
 use super::{Draft, EditError, has, set_value};
@@ -102,18 +103,11 @@ impl Draft {
 
 fn set_quotas(table: &mut Table, site: &NewSite) {
     if let Some(bytes) = site.stream_bytes {
-        set_value(table, "stream_bytes", size_text(bytes));
+        set_value(table, "stream_bytes", exact_size(bytes));
     }
     for (key, count) in [("streams_max", site.streams_max), ("consumers_max", site.consumers_max)] {
         if let Some(count) = count {
             set_value(table, key, i64::from(count));
         }
     }
-}
-
-/// Returns a size in the largest unit that is exact.
-fn size_text(bytes: u64) -> String {
-    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    let (unit, bits) = units.into_iter().find(|(_, bits)| bytes.trailing_zeros() >= *bits).unwrap_or(("B", 0));
-    format!("{} {unit}", bytes >> bits)
 }

@@ -2,7 +2,9 @@
 
 use glocal_core::access::identity::{LeafName, ends_soon};
 use glocal_core::name::{Label, TenantId};
-use glocal_enroll::api::ClientInfo;
+use glocal_enroll::Chain;
+use glocal_enroll::api::{ClientInfo, EarlierKey};
+use glocal_fabric::diff::short;
 use glocal_fabric::inspect::{Certificate, inspect};
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::PkiError;
@@ -56,6 +58,7 @@ impl Issuer<'_> {
                 continue;
             }
             let leaf = LeafName {
+                unusable_name: None,
                 tenant: tenant.clone(),
                 region: Some(region.clone()),
                 agent: Some(agent.agent().clone()),
@@ -69,7 +72,12 @@ impl Issuer<'_> {
                 Some(false) => "revoked",
                 None => "unknown",
             };
+            let earlier = agents::earlier_leaves(self.directory, tenant, &agent);
+            let earlier = earlier.iter().filter(|leaf| !removed.is_since(tenant.as_str(), leaf.name().not_before));
+            let earlier_keys =
+                earlier.filter(|_| is_trusted == Some(true)).filter_map(|leaf| self.earlier_key(leaf, &cas));
             clients.push(ClientInfo {
+                earlier_keys: earlier_keys.collect(),
                 name: format!("{tenant}/{agent}"),
                 state: state.to_owned(),
                 expires: leaf.not_after.to_string(),
@@ -79,6 +87,16 @@ impl Issuer<'_> {
             });
         }
         Ok(clients)
+    }
+
+    /// Returns `None` for a key that is revoked.
+    fn earlier_key(&self, leaf: &Chain, cas: &[Certificate]) -> Option<EarlierKey> {
+        let state = Some(self.state_of(leaf.name(), cas)).filter(|state| *state != "revoked")?;
+        Some(EarlierKey {
+            key: short(&leaf.key()?),
+            state: state.to_owned(),
+            expires: leaf.name().not_after.to_string(),
+        })
     }
 
     /// `cas` are the region's CA and those that rekeys have retired. Their holders can still renew.

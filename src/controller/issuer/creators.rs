@@ -48,6 +48,7 @@ impl Issuer<'_> {
         let issuers = self.bundle.section(tenant.as_str()).map_or(&[][..], |section| &section.issuers);
         let is_trusted = issuers.iter().any(|ca| ca.key == KeyId(by.issuer) && ca.regions.contains(creator.region()));
         let certificate = LeafName {
+            unusable_name: None,
             tenant: tenant.clone(),
             region: Some(creator.region().clone()),
             agent: Some(creator.agent().clone()),

@@ -113,6 +113,7 @@ pub struct Principal {
     role: Role,
     region: Option<Label>,
     agent: Option<Label>,
+    unusable_name: Option<Box<str>>,
     node: Option<NodeId>,
     issuer: Option<KeyId>,
     fingerprint: Option<Fingerprint>,
@@ -130,6 +131,7 @@ impl Principal {
             role,
             region: leaf.region,
             agent: leaf.agent,
+            unusable_name: leaf.unusable_name,
             node: leaf.node,
             issuer: Some(issuer),
             fingerprint: Some(fingerprint),
@@ -145,6 +147,7 @@ impl Principal {
             role,
             region: None,
             agent: None,
+            unusable_name: None,
             node: None,
             issuer: None,
             fingerprint: None,
@@ -203,6 +206,11 @@ impl Principal {
     /// Returns the agent (`CN=`), or `None` for a nameless principal.
     pub const fn agent(&self) -> Option<&Label> {
         self.agent.as_ref()
+    }
+
+    /// Returns the beginning of a `CN=` that is no label.
+    pub fn unusable_name(&self) -> Option<&str> {
+        self.unusable_name.as_deref()
     }
 
     /// Returns region and agent if both are known: only such a principal owns an inbox.

@@ -67,3 +67,7 @@ pub const SITE_OPENING_RETRY_MS: u64 = 10;
 pub const SITE_SEARCH_BYTES_MAX: usize = 2048;
 /// Maximum number of a tenant's purges of mirrors that wait for their origins. A further one ends the wait of the oldest.
 pub const MIRROR_PURGES_MAX: usize = 256;
+/// Maximum number of missing streams that a site remembers for `glocal status`, because the home asks for them.
+pub const EXPECTED_STREAMS_MAX: usize = 32;
+/// Maximum number of differences between a tenant's home and its sites in one survey.
+pub const SURVEY_GAPS_MAX: usize = 32;

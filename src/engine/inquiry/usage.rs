@@ -216,6 +216,9 @@ pub struct Stored {
     pub client_id: Option<String>,
     /// Name of the other store; `None` for a client.
     pub peer: Option<String>,
+    /// Number of the sessions at that store, if it is a site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_sessions: Option<u64>,
     /// True if the receiver reads the queue now.
     pub connected: bool,
     /// Seconds since the connection of a client has ended.

@@ -50,6 +50,20 @@ impl Caller {
         if self.sender.is_nameless() && is_store { Ok(()) } else { Err(Deny::NotAStore) }
     }
 
+    /// Returns true if the sender is the tenant's home.
+    #[must_use]
+    pub fn is_home(&self, shared: &Shared) -> bool {
+        let section = self.tenant.section();
+        let store = shared.brokers().name(self.sender.origin()).and_then(|node| section.store_at(node));
+        self.check_store(shared).is_ok() && store.is_some_and(|store| store.site.is_none())
+    }
+
+    /// Returns the tenant of the message.
+    #[must_use]
+    pub fn tenant(&self) -> &Tenant {
+        &self.tenant
+    }
+
     /// Checks that the sender is an administrator of the tenant.
     ///
     /// # Errors

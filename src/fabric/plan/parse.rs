@@ -8,9 +8,9 @@ use std::path::Path;
 
 use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Home};
 use glocal_core::limits::{
-    CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT, MEMORY_BYTES_MAX,
-    NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, SERIAL_BYTES_MAX,
-    TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX,
+    AGENT_RULES_MAX, CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT,
+    MEMORY_BYTES_MAX, NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
+    SERIAL_BYTES_MAX, TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX,
 };
 use glocal_core::name::{Class, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -26,7 +26,7 @@ use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
 use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
-use super::rules::{PlanOrigin, read_granted, read_rules};
+use super::rules::{PlanOrigin, read_granted, read_rules, read_unlisted};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::sites::{check_sites, read_sites};
@@ -302,6 +302,7 @@ fn read_tenants<'a>(
             ca: read_ca(table),
             sealed_at: read_sealed_at(table, nodes),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),
+            is_closed: read_unlisted(table),
             sessions_max: table.number("sessions_max", 0..=u32::MAX).unwrap_or(0),
             limits: read_limits(table),
             terms: read_terms(table),
@@ -421,14 +422,16 @@ fn read_tenant_rules(
     known: &Tenants<'_>,
     source: PlanOrigin,
 ) -> Vec<(TenantId, AgentRule)> {
-    let tables = each(root, "rule", TENANTS_MAX, |table| {
+    let tables = each(root, "rule", AGENT_RULES_MAX, |table| {
         let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));
         let region = label(table, "region", false).and_then(|region| region_of(&region, regions, owner));
         let rules = read_rules(table, region.as_ref(), source);
         let owner = &owner?.id;
         Some(rules?.into_iter().map(|rule| (owner.clone(), rule)).collect::<Vec<_>>())
     });
-    tables.into_iter().flatten().collect()
+    let closed = known.values().filter(|tenant| tenant.is_closed);
+    let closing = closed.flat_map(|tenant| AgentRule::closing().into_iter().map(|rule| (tenant.id.clone(), rule)));
+    tables.into_iter().flatten().chain(closing).collect()
 }
 
 fn read_revocation(

@@ -1,51 +1,87 @@
 //! Parses and writes the TOML file for `glocal tenant`. It holds the part of the signed rules (the *bundle*) that a tenant's administrators
 //! may change.
 //!
-//! Its tables are those of a plan, without the keys that name the tenant. The file cannot express anything else.
+//! Its tables are those of a plan, without the keys that name the tenant. The file can also declare streams, which the caller reads.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use glocal_core::access::bundle::{Revocation, SectionDigest, TenantAnswer, TenantPart};
-use glocal_core::limits::TENANTS_MAX;
+use glocal_core::access::bundle::{AgentRule, Revocation, SectionDigest, TenantAnswer, TenantPart};
+use glocal_core::limits::{AGENT_RULES_MAX, TENANTS_MAX};
 use glocal_core::name::Label;
 use glocal_core::text::{hex, parse_hex};
-use glocal_settings::{ConfigErrors, Problem};
+use glocal_settings::{ConfigErrors, Problem, Reader};
 
 use super::parse::{each, label, parse_with, read_grant, tenant};
-use super::rules::{PlanOrigin, read_rules};
+use super::rules::{PlanOrigin, read_rules, read_unlisted};
 use crate::inspect::date;
 use crate::node_config::quoted;
+
+/// Keys of the file that concern the tenant's part of the bundle.
+const KEYS: [&str; 6] = ["base", "owner_only_replies", "unlisted", "rule", "grant", "revocation"];
+
+/// The tenant's part in a file.
+#[derive(Debug)]
+pub struct PartFile {
+    /// Digest of the section that the file was made from.
+    pub base: Option<SectionDigest>,
+    /// Rules, grants and revocations.
+    pub part: TenantPart,
+    /// False if the file has no key about them.
+    pub is_given: bool,
+    /// Warnings about the whole file.
+    pub warnings: Vec<Problem>,
+}
 
 /// Parses a tenant's part. Also returns the digest of the section that it was made from, if the file has one, and the warnings.
 ///
 /// # Errors
 /// [`ConfigErrors`] with all mistakes, each with its line and key.
 pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, TenantPart, Vec<Problem>), ConfigErrors> {
+    parse_tenant_file(text, file, |_| ()).map(|(file, ())| (file.base, file.part, file.warnings))
+}
+
+/// Works as [`parse_part`], and lets the caller read further keys.
+///
+/// # Errors
+/// The same.
+pub fn parse_tenant_file<T>(
+    text: &str,
+    file: &str,
+    read_more: impl FnOnce(&Reader<'_>) -> T,
+) -> Result<(PartFile, T), ConfigErrors> {
     parse_with(text, Path::new(file), |root| {
         let base = root.string("base").and_then(|t| t.parse(|t| digest(t).ok_or("is not the base that was shown")));
-        let mut names = BTreeSet::new();
-        let rules = each(root, "rule", TENANTS_MAX, |table| {
-            let region = label(table, "region", false).map(|region| region.value);
-            read_rules(table, region.as_ref(), PlanOrigin::New)
-        });
-        let part = TenantPart {
-            owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
-            rules: rules.into_iter().flatten().collect(),
-            grants: each(root, "grant", TENANTS_MAX, |table| {
-                read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, PlanOrigin::New)
-            }),
-            revocations: each(root, "revocation", TENANTS_MAX, |table| {
-                let region = label(table, "region", true);
-                let agent = label(table, "agent", false);
-                let before = table.required_time("before");
-                let agent = agent.map(|agent| agent.value);
-                Some(Revocation::IssuedBefore { region: region?.value, agent, before: before?.value })
-            }),
-        };
-        Some((base.map(|base| base.value), part, root.at.findings().take_warnings()))
+        let part = read_part(root);
+        let more = read_more(root);
+        let is_given = KEYS.into_iter().any(|key| root.value(key).is_some());
+        let warnings = root.at.findings().take_warnings();
+        Some((PartFile { base: base.map(|base| base.value), part, is_given, warnings }, more))
     })
+}
+
+fn read_part(root: &Reader<'_>) -> TenantPart {
+    let mut names = BTreeSet::new();
+    let rules = each(root, "rule", AGENT_RULES_MAX, |table| {
+        let region = label(table, "region", false).map(|region| region.value);
+        read_rules(table, region.as_ref(), PlanOrigin::New)
+    });
+    let closing = read_unlisted(root).then(AgentRule::closing);
+    TenantPart {
+        owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
+        rules: rules.into_iter().chain(closing).flatten().collect(),
+        grants: each(root, "grant", TENANTS_MAX, |table| {
+            read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, PlanOrigin::New)
+        }),
+        revocations: each(root, "revocation", TENANTS_MAX, |table| {
+            let region = label(table, "region", true);
+            let agent = label(table, "agent", false);
+            let before = table.required_time("before");
+            let agent = agent.map(|agent| agent.value);
+            Some(Revocation::IssuedBefore { region: region?.value, agent, before: before?.value })
+        }),
+    }
 }
 
 fn digest(text: &str) -> Option<SectionDigest> {
@@ -62,7 +98,11 @@ pub fn render_part(answer: &TenantAnswer) -> String {
         quoted(&hex(digest)),
         part.owner_only_replies
     );
-    for rule in &part.rules {
+    let is_closed = AgentRule::are_closed(&part.rules);
+    if is_closed {
+        text.push_str("unlisted = \"deny\"\n");
+    }
+    for rule in part.rules.iter().filter(|rule| !(is_closed && rule.is_closing())) {
         let region = rule.region.as_ref().map(Label::as_str);
         let agent = rule.agent_text();
         let [effect, access, filter] = [rule.effect(), rule.access(), rule.filter.as_str()].map(Some);

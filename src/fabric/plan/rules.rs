@@ -56,6 +56,11 @@ pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Pla
     Some(rules)
 }
 
+/// Reads the key `unlisted`. Returns true if clients without allow rules may do nothing.
+pub(super) fn read_unlisted(table: &Reader<'_>) -> bool {
+    table.value("unlisted").is_some() && word(table, "unlisted", &[("allow", false), ("deny", true)]) == Some(true)
+}
+
 /// Reads the names of a grant. It has one filter, so the topic `a/#` gives only the names below `a`.
 pub(super) fn read_granted(table: &Reader<'_>, source: PlanOrigin) -> Option<RawFilter> {
     let filters = read_filters(table)?;

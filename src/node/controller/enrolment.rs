@@ -10,6 +10,11 @@ use glocal_core::count::Counter;
 use glocal_core::name::{NodeId, TenantId};
 use parking_lot::Mutex;
 
+/// The work whose warning tells the phase of a rekey that is not finished.
+pub const REKEY_PHASE: &str = "phase of the rekey";
+/// The work that warns of a root's key on the controller's machine.
+pub const ROOT_KEY: &str = "root key";
+
 /// The controller's knowledge about the releases of its brokers.
 pub trait Releases: fmt::Debug + Send + Sync {
     /// Returns a broker of the tenant that has not reported that it knows rules for fleets. It reads files.
@@ -59,6 +64,11 @@ impl Enrolment {
     /// Begins or ends that wait.
     pub fn set_settling(&self, is_settling: bool) {
         self.is_settling.store(is_settling, Ordering::Relaxed);
+    }
+
+    /// Returns the current problems, each with the work that has it.
+    pub fn warnings_by_work(&self) -> Vec<(&'static str, String)> {
+        self.warnings.lock().iter().map(|(work, text)| (*work, text.clone())).collect()
     }
 
     /// Returns the current problems.

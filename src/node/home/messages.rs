@@ -276,6 +276,14 @@ impl Rights for Checks {
         self.caller.check_store(&self.context.shared).is_ok()
     }
 
+    fn is_home(&self) -> bool {
+        self.caller.is_home(&self.context.shared)
+    }
+
+    fn store_awaits_import(&self) -> bool {
+        self.context.streams.missing.is_undecided(self.caller.tenant().id())
+    }
+
     fn is_administrator(&self) -> bool {
         self.passes(Access::Write, &self.subject, self.caller.check_administrator())
     }

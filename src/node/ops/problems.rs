@@ -41,6 +41,15 @@ pub fn lines(status: &Status) -> Vec<Problem> {
     found.alarm(Kind::Queue, status.dropping_queues.iter().take(LINES_SHOWN));
     found.warn(Kind::Clients, status.session_shortages.iter().take(LINES_SHOWN));
     found.warn(Kind::Copy, stopped_copies(status.waiting_copies.as_deref().unwrap_or_default()));
+    found.warn(Kind::Copy, status.site_gaps.iter().take(LINES_SHOWN));
+    let expected = status.expected_streams.iter().take(LINES_SHOWN).map(|stream| {
+        format!(
+            "the home still expects the stream {stream}, but this site lacks it, so its messages may be stored nowhere; create it here \
+             with --site, or at the home with --at-sites --update"
+        )
+    });
+    found.alarm(Kind::Store, expected);
+    found.warn(Kind::Bundle, &status.awaits_restart);
     found.warn(Kind::System, &status.system_advice);
     found.warn(Kind::Clients, status.device_advice.iter().take(LINES_SHOWN));
     let ending = status.ending_certificates.iter().take(LINES_SHOWN);

@@ -3,6 +3,7 @@
 
 mod edges;
 mod routes;
+mod sites;
 mod status;
 
 use std::sync::Arc;

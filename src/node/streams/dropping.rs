@@ -47,6 +47,8 @@ mod tests {
                 backlog_bytes: 0,
                 dropped: 9,
                 lost: dropped,
+                sessions: 0,
+                is_drained: false,
             };
             let survey = [(TenantKey(0), SessionsReport { peers: vec![queue], ..SessionsReport::default() })];
             !dropping.review(&survey, Time::from_millis(millis)).is_empty()

@@ -179,6 +179,13 @@ impl MissingStreams {
         self.tenants.lock().contains(tenant)
     }
 
+    /// Works as [`Self::has`], and also returns true while the controller has not said if they are missing. It reads a small file.
+    pub(crate) fn is_undecided(&self, tenant: &TenantId) -> bool {
+        // The answer of the controller moves a tenant from the file to the list, so the file is read first.
+        let unasked = read(&self.file.with_file_name(UNASKED_FILE));
+        unasked.map_or(true, |tenants| tenants.contains(tenant)) || self.has(tenant)
+    }
+
     /// Returns a line about those of the tenants that `is_shown` selects.
     pub(crate) fn warning(&self, is_shown: impl Fn(&TenantId) -> bool) -> Option<String> {
         let tenants = self.tenants.lock();

@@ -18,6 +18,8 @@ use super::mapping::{Mapping, Mappings};
 use super::origin::{Errors, Origin};
 use super::{UNLIMITED, is_default, parse_filters, read_json};
 
+mod at_sites;
+
 /// Rule by which a stream deletes messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -501,7 +503,7 @@ impl StreamConfig {
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct && self.mirror.is_none()),
             // Copied messages are never duplicates.
-            ("duplicate_window", !self.sources.is_empty() && self.has_own_window()),
+            ("duplicate_window", !self.sources.is_empty() && self.has_own_window() && !self.is_at_sites()),
             ("deliver", self.origins().any(|origin| origin.external.as_ref().is_some_and(|to| !to.deliver.is_empty()))),
             ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
             // A time to live has whole seconds.

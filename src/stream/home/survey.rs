@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    SURVEY_COPIES_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX, SURVEY_TENANT_QUEUES_MAX,
+    SURVEY_COPIES_MAX, SURVEY_GAPS_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX,
+    SURVEY_TENANT_QUEUES_MAX,
 };
 use glocal_core::name::SiteName;
 
 use super::Home;
 use crate::Now;
-use crate::keeper::{CopyReport, CopySums, Queue, SessionsReport, Storage, StreamReport};
+use crate::keeper::{CopyReport, CopySums, Gap, Queue, SessionsReport, Storage, StreamReport};
 
 /// Storage and backlog of a home's tenants.
 #[derive(Debug, Default)]
@@ -23,6 +24,8 @@ pub struct Survey {
     pub copies: Vec<(TenantKey, CopyReport)>,
     /// Figures of all sources and mirrors, by tenant and by the store of their origins.
     pub copy_sums: Vec<(TenantKey, Option<SiteName>, CopySums)>,
+    /// Differences between homes and sites: at most [`SURVEY_GAPS_MAX`] of each tenant.
+    pub gaps: Vec<(TenantKey, Gap)>,
     /// The [`SURVEY_STREAMS_MAX`] largest streams, sorted likewise.
     pub streams: Vec<(TenantKey, StreamReport)>,
     /// Tenants whose store keeps MQTT sessions. Each lists at most [`SURVEY_TENANT_QUEUES_MAX`] clients.
@@ -91,6 +94,9 @@ impl Home {
                 items += report.persistent;
                 survey.mqtt.push((*tenant, report));
             }
+            survey
+                .gaps
+                .extend(member.keeper.survey_gaps(SURVEY_GAPS_MAX, now.time).into_iter().map(|gap| (*tenant, gap)));
             if storage.streams > 0 {
                 survey.tenants.push((*tenant, storage));
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));

@@ -22,8 +22,8 @@ pub(super) struct Agenda {
     lead: u64,
 }
 
-/// Order of the owners whose work is due at the same time: the tenant, its outbox, its sessions, each stream before its consumers and then its
-/// sources, the long requests.
+/// Order of the owners whose work is due at the same time: the tenant, its outbox, its sessions, its definitions, each stream before its
+/// consumers and then its sources, the long requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     stream: u32,
@@ -36,6 +36,7 @@ impl Rank {
     const FIRST: Self = Self { stream: 0, is_source: false, number: 0 };
     const OUTBOX: Self = Self { is_source: true, ..Self::FIRST };
     const SESSIONS: Self = Self { number: 1, ..Self::OUTBOX };
+    const DEFINITIONS: Self = Self { number: 2, ..Self::OUTBOX };
     const LAST: Self = Self { stream: u32::MAX, is_source: true, number: u32::MAX };
 
     const fn of(owner: Owner) -> Self {
@@ -46,6 +47,7 @@ impl Rank {
             Owner::Source(id) => Self { stream: id.stream.0, is_source: true, number: id.number },
             Owner::Outbox => Self::OUTBOX,
             Owner::Sessions => Self::SESSIONS,
+            Owner::Definitions => Self::DEFINITIONS,
             Owner::LongRequests => Self::LAST,
         }
     }
@@ -55,6 +57,7 @@ impl Rank {
             Self::FIRST => Owner::Tenant,
             Self::OUTBOX => Owner::Outbox,
             Self::SESSIONS => Owner::Sessions,
+            Self::DEFINITIONS => Owner::Definitions,
             Self::LAST => Owner::LongRequests,
             Self { stream, is_source: true, number } => Owner::Source(SourceId { stream: StreamId(stream), number }),
             Self { stream, number: 0, .. } => Owner::Stream(StreamId(stream)),

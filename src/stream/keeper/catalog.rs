@@ -1,6 +1,6 @@
 //! Holds a tenant's streams and consumers, and looks them up by number, name or subject. This *catalog* is always in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use glocal_core::home::subject_takes;
@@ -156,6 +156,8 @@ pub(super) struct Catalog {
     /// Names of the streams that a migration is filling. Clients do not find them.
     closed_names: BTreeMap<Hash, StreamId>,
     consumer_names: BTreeMap<(StreamId, Hash), u32>,
+    /// Open streams that exist at every site.
+    pub(super) marked: BTreeSet<StreamId>,
     /// Filters of all streams, sorted by their prefix.
     pub(super) filters: Vec<StreamFilter>,
     /// Estimated memory of all configurations, in bytes.
@@ -326,6 +328,7 @@ impl Catalog {
             self.closed_names.insert(self.hash(&stream.row.config.name), id);
         } else if !stream.row.is_deleted {
             self.stream_names.insert(self.hash(&stream.row.config.name), id);
+            self.marked.extend(stream.row.config.is_at_sites().then_some(id));
             for filter in stream.subjects() {
                 let stored = StreamFilter::new(filter.clone(), id);
                 let index = self.filters.partition_point(|other| other.prefix() <= stored.prefix());
@@ -343,6 +346,7 @@ impl Catalog {
             let hash = self.hash(&stream.row.config.name);
             self.stream_names.remove(&hash);
             self.closed_names.remove(&hash);
+            self.marked.remove(&id);
             self.filters.retain(|stored| stored.stream != id);
         }
         self.config_bytes -= config_bytes(&stream.row.config);

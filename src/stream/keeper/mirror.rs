@@ -100,6 +100,7 @@ impl Keeper {
         let old = self.catalog.stream(id.stream)?;
         let row = StreamRow::new(old.row.config.clone(), self.clock.ns.max(old.row.created_ns + 1));
         let row = StreamRow { mapped_by: old.row.mapped_by.clone(), maybe_missed: old.row.maybe_missed.clone(), ..row };
+        let row = StreamRow { defined: old.row.defined.clone(), ..row };
         let aging = Aging { expired_ns: 0, ..old.aging };
         let new = Stream::new(row, old.filters.clone(), StateRow { first: 1, ..StateRow::default() });
 

@@ -60,6 +60,16 @@ pub trait Rights: Send + Sync {
         false
     }
 
+    /// Returns true if the sender is the tenant's home.
+    fn is_home(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the store that has got the message may have lost its streams, and the operator has not decided about them.
+    fn store_awaits_import(&self) -> bool {
+        false
+    }
+
     /// Returns true if the agent is an administrator of the tenant. A refusal is counted and logged.
     fn is_administrator(&self) -> bool {
         false

@@ -29,7 +29,7 @@ use super::sessions::is_peer_request;
 use super::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::config::{ConsumerConfig, Retention};
 use crate::key::Kind;
-use crate::protocol::{Batch, Mode, Position, Request, Start, Want, consumer_name};
+use crate::protocol::{Batch, Definition, Mode, Position, Request, Start, Want, consumer_name};
 use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
 
 mod confirm;
@@ -65,6 +65,9 @@ impl Keeper {
         if is_peer_request(&operation.payload) {
             return self.serve_peer(operation).unwrap_or_else(|| Err(unreadable().into()));
         }
+        if Definition::is_in(&operation.payload) {
+            return self.serve_definition(origin, operation);
+        }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
         if request.want == Want::Claim {
             return self.judge_claim(&request, operation);
@@ -75,12 +78,16 @@ impl Keeper {
             if let Some(id) = existing.filter(|id| self.is_of_copy(*id)) {
                 self.catalog.consumer_mut(id)?.run = None;
                 self.delete_consumer(id)?;
+                self.note_lost_stream(id.stream, &request.store);
             }
             return Ok(Progress::Done(()));
         }
 
         let Some(to) = &operation.reply else { return Ok(Progress::Done(())) };
-        let stream = self.catalog.stream_id(origin).map_err(|_| self.missing_origin(origin))?;
+        let Ok(stream) = self.catalog.stream_id(origin) else {
+            self.note_missing_origin(origin, &request, operation);
+            return Err(self.missing_origin(origin).into());
+        };
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
         let creator = Arc::new(Creator::of(&request, &operation.rights)?);
         let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, creator: &creator };

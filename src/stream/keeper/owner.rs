@@ -71,6 +71,8 @@ pub(super) enum Owner {
     Source(SourceId),
     /// The store of MQTT sessions, see [`super::sessions`].
     Sessions,
+    /// The streams that exist at every site, see [`super::definitions`].
+    Definitions,
     /// The republished messages that wait for the tenant's rate, see [`super::republish`].
     Outbox,
     /// The requests that have stepped aside, see [`super::aside`].

@@ -238,6 +238,7 @@ impl Keeper {
                 self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
             }
         }
+        self.plan_definitions();
         self.open_sessions();
     }
 

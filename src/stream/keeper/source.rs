@@ -111,6 +111,10 @@ impl Run {
         self.number & Request::METERED != 0
     }
 
+    pub(super) const fn is_of_marked(&self) -> bool {
+        self.number & Request::OF_MARKED != 0
+    }
+
     /// Returns the number of messages that are not stored yet: those in the waiting batches, plus the lag in the last of them. It
     /// stops before a batch that names other epochs (*lives*) of the origin than the first one does.
     fn lag(&self) -> u64 {

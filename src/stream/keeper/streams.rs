@@ -5,7 +5,7 @@ use std::num::NonZero;
 use std::sync::Arc;
 
 use glocal_core::home::subject_overlaps;
-use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::jetstream::{AT_SITES_KEY, ApiError, ErrorKind};
 use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
 use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
@@ -64,6 +64,7 @@ impl Keeper {
         let stream_id =
             self.put_new_stream(StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) }, filters)?;
         self.plan_sources(stream_id, Some(rights))?;
+        self.define(stream_id, None, rights)?;
         self.advise_stream(stream_id, Action::Created)?;
         Ok(Progress::Done(stream_id))
     }
@@ -77,6 +78,7 @@ impl Keeper {
         if self.catalog.stream_count() >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams().into());
         }
+        self.check_mark(config, None)?;
         self.check_replicas(config, 1)?;
         self.check_max_bytes(config, None)?;
         done!(self.check_subjects(None, config, filters)?);
@@ -100,7 +102,7 @@ impl Keeper {
         let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
         let info = name_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
         let info = name_ignored(info, unknown_settings::<StreamConfig>(&settings));
-        Ok(name_ignored(info, unknown_metadata(&settings, &[glocal_core::sender::SENDER_KEY])))
+        Ok(name_ignored(info, unknown_metadata(&settings, &[glocal_core::sender::SENDER_KEY, AT_SITES_KEY])))
     }
 
     /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its number.
@@ -136,6 +138,8 @@ impl Keeper {
                 self.plan_sources(stream_id, Some(&*operation.rights))?;
                 self.adopt_refused(stream_id, &*operation.rights)?;
                 self.adopt_mappings(stream_id, &*operation.rights)?;
+                self.check_mark(&config, Some(stream_id))?;
+                self.define(stream_id, Some(&config), &*operation.rights)?;
             }
             self.job().may_step_aside = true;
             done!(self.settle(stream_id)?);
@@ -143,6 +147,7 @@ impl Keeper {
         }
 
         was.check_update(&config)?;
+        self.check_mark(&config, Some(stream_id))?;
         if !was.mirror_direct {
             check_direct_mirror(&config, &*operation.rights)?;
         }
@@ -173,12 +178,13 @@ impl Keeper {
             mapping_agent(&config, &filters, Some(&self.catalog.stream(stream_id)?.row), &*operation.rights)?;
 
         let mut stream = self.catalog.remove_stream(stream_id)?;
-        stream.row.config = config;
+        let was = std::mem::replace(&mut stream.row.config, config);
         stream.row.mapped_by = mapped_by;
         stream.filters = filters.into();
         let first = stream.state.first;
         self.put_stream(stream_id, stream);
         self.plan_sources(stream_id, Some(&*operation.rights))?;
+        self.define(stream_id, Some(&was), &*operation.rights)?;
         if must_check {
             self.check_from(stream_id, first)?;
         }
@@ -273,6 +279,7 @@ impl Keeper {
         let mut stream = self.catalog.remove_stream(stream_id)?;
         stream.row.is_deleted = true;
         self.put_stream(stream_id, stream);
+        self.plan_offers(stream_id);
         Ok(self.plan_sources(stream_id, None)?)
     }
 
@@ -404,6 +411,7 @@ impl Keeper {
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
         let created = text_of(row.created_ns);
         let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
+        let info = merged(info, self.definition_info(stream_id));
         Ok(name_ignored(merged(info, self.copies_info(stream_id)), self.ignored_by(&row.config)))
     }
 }

@@ -25,6 +25,7 @@ mod copier;
 mod costs;
 mod counters;
 mod damage;
+mod definitions;
 mod devices;
 mod expiry;
 mod fast;

@@ -125,6 +125,7 @@ impl Keeper {
         let catalog = &self.catalog;
         let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
         let config_bytes = catalog.config_bytes + self.sources.all.len() as u64 * SOURCE_BYTES;
+        let config_bytes = config_bytes + self.definitions.bytes(self.sites.all.len());
         let reader_bytes = catalog.pulls as u64 * PULL_BYTES + catalog.run_bytes as u64;
         let batch_bytes = self.atomic_bytes() + self.fast_batches.bytes();
         config_bytes + self.ids.bytes() + message_bytes + reader_bytes + batch_bytes + self.advisories.bytes()
@@ -197,7 +198,7 @@ impl Keeper {
     pub(super) fn usage(&self) -> Value {
         let Quota { bytes, streams, consumers, .. } = self.quota;
         let limits = json!({ "bytes": bytes, "streams": streams, "consumers": consumers });
-        merged(json!(self.add_to(Totals::default())), json!({ "limits": limits }))
+        merged(json!(self.add_to(Totals::default())), json!({ "limits": limits, "at_sites": true }))
     }
 
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.
@@ -212,7 +213,7 @@ impl Keeper {
         let item = match next {
             Some(Owner::Stream(id)) => self.stream_figures(id)?,
             Some(Owner::Consumer(id)) => done!(self.consumer_figures(id)?),
-            Some(Owner::Tenant | Owner::Source(_) | Owner::Outbox | Owner::Sessions | Owner::LongRequests) | None => {
+            _ => {
                 let items = std::mem::take(&mut self.job().items);
                 let page = Page { total, offset, limit: METRICS_PAGE };
                 return Ok(Progress::Done(self.page("metrics", page, items.into_iter())));

@@ -95,6 +95,9 @@ impl Request {
     /// Bit in the number of a run over a metered edge. An origin that does not know it keeps the usual timing, which such a copy bears.
     pub const METERED: u64 = 1 << 58;
 
+    /// Bit in the number of a run for a stream of the home that exists at every site.
+    pub const OF_MARKED: u64 = 1 << 57;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -10,7 +10,8 @@ use super::{files, report, text};
 const GENERATOR: &str = "tests/interference/";
 
 /// Words of these forms that no client can send, each with the reason.
-const NOT_FOR_CLIENTS: [(&str, &str); 9] = [
+const NOT_FOR_CLIENTS: [(&str, &str); 10] = [
+    ("FC.NOBODY", "the filter of the rule that closes a tenant"),
     ("CREATED", "an advisory"),
     ("DELETED", "an advisory"),
     ("UPDATED", "an advisory"),

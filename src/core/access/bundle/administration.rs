@@ -209,7 +209,10 @@ impl Bundle {
 
 impl Section {
     /// Checks that an administrator can still send requests and read the answers.
-    fn check_reach(&self, administrator: &Principal) -> Result<(), TenantRefusal> {
+    ///
+    /// # Errors
+    /// [`TenantRefusal::LockOut`].
+    pub fn check_reach(&self, administrator: &Principal) -> Result<(), TenantRefusal> {
         let replies = match administrator.named().filter(|_| self.owner_only_replies) {
             Some((region, agent)) => format!("{REPLY_TOKEN}.{region}.{agent}."),
             None => format!("{REPLY_TOKEN}."),

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::{AgentRule, Filled, Grant, Section};
+use super::{AgentRule, Filled, Fleet, Grant, Section};
 use crate::access::identity::{Principal, Role};
 use crate::deny::Deny;
 use crate::mqtt::{is_session_name, ruled_filter, ruled_name};
@@ -73,7 +73,32 @@ impl fmt::Display for Grant {
     }
 }
 
+/// Name that no client can read. An allow rule for it gives no right, but ends the rights of clients without any other.
+const NOBODY: &str = "$JS.FC.NOBODY";
+
 impl AgentRule {
+    /// Returns the two rules that *close* a tenant: a client without allow rules may then do nothing.
+    #[must_use]
+    pub fn closing() -> Vec<Self> {
+        let rule = |write| {
+            let filter = RawFilter::parse(NOBODY.as_bytes()).ok()?;
+            Some(Self { region: None, agent: None, deny: false, write, filter, fleet: Fleet::default() })
+        };
+        [false, true].into_iter().filter_map(rule).collect()
+    }
+
+    /// Returns true if these rules close their tenant.
+    #[must_use]
+    pub fn are_closed(rules: &[Self]) -> bool {
+        Self::closing().iter().all(|rule| rules.contains(rule))
+    }
+
+    /// Returns true for one of the rules of [`Self::closing`].
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        !self.deny && self.region.is_none() && self.agent.is_none() && self.filter.as_str() == NOBODY
+    }
+
     /// Returns the word for its effect: `allow` or `deny`.
     pub const fn effect(&self) -> &'static str {
         if self.deny { "deny" } else { "allow" }
@@ -263,5 +288,7 @@ pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
 }
 
 fn applies(rule: &AgentRule, principal: &Principal) -> bool {
-    rule.selects(principal.region().map(Label::as_str), principal.agent().map(Label::as_str))
+    // A client must not escape the rules for its fleet by a dot in its name. Each deny rule applies to it anyway.
+    let written = principal.unusable_name().filter(|_| !rule.deny);
+    rule.selects(principal.region().map(Label::as_str), principal.agent().map(Label::as_str).or(written))
 }

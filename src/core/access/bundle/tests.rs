@@ -67,6 +67,7 @@ fn bundle() -> Bundle {
 
 fn leaf(tenant_id: &str, region: Option<&str>, agent: Option<&str>) -> LeafName {
     LeafName {
+        unusable_name: None,
         tenant: tenant(tenant_id),
         region: region.map(label),
         agent: agent.map(label),

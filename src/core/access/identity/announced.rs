@@ -82,7 +82,16 @@ mod tests {
     fn principal(serial: Vec<u8>, start: i64) -> Principal {
         let tenant = TenantId::parse("acme").unwrap();
         let (not_before, not_after) = (UnixTime(start), UnixTime(i64::MAX));
-        let leaf = LeafName { tenant, region: None, agent: None, node: None, serial, not_before, not_after };
+        let leaf = LeafName {
+            tenant,
+            region: None,
+            agent: None,
+            unusable_name: None,
+            node: None,
+            serial,
+            not_before,
+            not_after,
+        };
         Principal::from_leaf(leaf, Role::Tenant, KeyId([0xfb; 32]), Fingerprint([8; 32]))
     }
 

@@ -23,6 +23,8 @@ impl Credential {
     pub fn encode(principal: &Principal) -> Vec<u8> {
         let Principal { tenant, region, agent, serial, issuer, not_before, .. } = principal;
         let [region, agent] = [region, agent].map(|label| label.as_ref().map_or("", Label::as_str).as_bytes());
+        // Earlier releases take a text that is no label for a missing name.
+        let agent = principal.unusable_name().map_or(agent, str::as_bytes);
         let mut out = Vec::with_capacity(128);
         for text in [tenant.as_str().as_bytes(), region, agent, serial.as_deref().unwrap_or_default()] {
             let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
@@ -52,13 +54,25 @@ impl Credential {
         let label = |bytes: &[u8]| Label::parse(std::str::from_utf8(bytes).ok()?).ok();
         let tenant = TenantId::parse(std::str::from_utf8(text()?).ok()?).ok()?;
         let region = label(text()?);
-        let agent = label(text()?);
+        let name = text()?;
+        let agent = label(name);
+        let unusable_name =
+            std::str::from_utf8(name).ok().filter(|name| agent.is_none() && !name.is_empty()).map(Box::from);
         let serial = text()?.to_vec();
         let (issuer, not_before) = match rest.split_first_chunk() {
             Some((issuer, mut start)) => (KeyId(*issuer), UnixTime(start.try_get_i64().ok()?)),
             None => (KeyId([0; 32]), used),
         };
-        let leaf = LeafName { tenant, region, agent, node: None, serial, not_before, not_after: UnixTime(i64::MAX) };
+        let leaf = LeafName {
+            tenant,
+            region,
+            agent,
+            unusable_name,
+            node: None,
+            serial,
+            not_before,
+            not_after: UnixTime(i64::MAX),
+        };
         Some(Self { leaf, issuer })
     }
 
@@ -66,7 +80,8 @@ impl Credential {
     #[must_use]
     pub fn principal(&self, role: Role) -> Principal {
         let LeafName { tenant, region, agent, .. } = &self.leaf;
-        Principal::announced(tenant.clone(), region.clone(), agent.clone()).in_role(role)
+        let named = Principal::announced(tenant.clone(), region.clone(), agent.clone());
+        Principal { unusable_name: self.leaf.unusable_name.clone(), ..named.in_role(role) }
     }
 }
 
@@ -80,7 +95,16 @@ mod tests {
         let tenant = TenantId::parse("acme").unwrap();
         let [region, agent] = ["east", "alice"].map(|text| Label::parse(text).ok());
         let (not_before, not_after) = (UnixTime(5), UnixTime(i64::MAX));
-        let leaf = LeafName { tenant, region, agent, node: None, serial: vec![1, 2], not_before, not_after };
+        let leaf = LeafName {
+            tenant,
+            region,
+            agent,
+            unusable_name: None,
+            node: None,
+            serial: vec![1, 2],
+            not_before,
+            not_after,
+        };
         let principal = Principal::from_leaf(leaf.clone(), Role::Tenant, KeyId([7; 32]), Fingerprint([8; 32]));
         let local = Credential::decode(&Credential::encode(&principal), UnixTime(9)).unwrap();
         assert_eq!(local, Credential { leaf, issuer: KeyId([7; 32]) });

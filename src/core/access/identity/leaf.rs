@@ -12,7 +12,7 @@ use x509_parser::oid_registry::{
 };
 
 use crate::deny::Deny;
-use crate::limits::{CERTIFICATE_BYTES_MAX, SERIAL_BYTES_MAX};
+use crate::limits::{CERTIFICATE_BYTES_MAX, LABEL_BYTES_MAX, SERIAL_BYTES_MAX};
 use crate::name::{Label, NodeId, TenantId};
 use crate::time::UnixTime;
 
@@ -31,6 +31,8 @@ pub struct LeafName {
     pub region: Option<Label>,
     /// Agent: the one `CN=`, if it is a label.
     pub agent: Option<Label>,
+    /// Beginning of the `CN=` as it is written, if that is no label.
+    pub unusable_name: Option<Box<str>>,
     /// Broker in the URI SAN `glocal://node/<region>/<agent>`, which equals OU and CN.
     pub node: Option<NodeId>,
     /// Serial number of the certificate, big-endian, without leading zeros.
@@ -63,6 +65,7 @@ pub fn leaf_name(der: &[u8]) -> Result<LeafName, Deny> {
     Ok(LeafName {
         tenant,
         region,
+        unusable_name: if agent.is_none() { subject.written_name() } else { None },
         agent,
         node,
         serial: serial.to_vec(),
@@ -170,6 +173,13 @@ impl<'a> Subject<'a> {
             }
             _ => Err(Deny::CertAmbiguousTenant),
         }
+    }
+
+    /// Returns more of the name than a prefix in a rule can have. An ellipsis keeps a long one from becoming a label.
+    fn written_name(&self) -> Option<Box<str>> {
+        let name = string(self.common_names.first()?)??;
+        let start = (0..=LABEL_BYTES_MAX).rev().find_map(|end| name.get(..end))?;
+        Some(if start == name { name.into() } else { format!("{start}…").into() })
     }
 
     fn region_and_agent(&self) -> Result<(Option<Label>, Option<Label>), Deny> {

@@ -90,6 +90,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
           region CAs, unless the list has `\"regions\"`. Every apply reads the files. Not for superusers or the operator."],
         ["administrators", "list of `<region>/<name>`", "`[]`",
          "Clients that may [change its rules](OPERATIONS.md#let-a-tenant-change-its-own-rules). They need a `resigner`, such as the controller."],
+        ["unlisted", "`\"allow\"` or `\"deny\"`", "`\"allow\"`", "With `\"deny\"`, a client may only do what an allow rule gives it. See [closed tenants](FLEETS.md#close-the-tenant)."],
         ["owner_only_replies", "boolean", "`false`", "If true, only the client itself may subscribe to its reply subjects."],
         ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`", "the only broker; with several brokers, no streams",
          "Broker that stores its streams. It must serve the tenant in its region, or have an edge that carries the tenant. \

@@ -87,7 +87,10 @@ pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
             let uid = owner.and_then(|owner| owner.split_once('/')).map(|(_, uid)| uid.to_owned());
             Stored { agent: agent.map(str::to_owned), uid, client_id: Some(client_id.to_owned()), ..row }
         }
-        Receiver::Store(site) => Stored { peer: Some(SiteName::store_name(site.as_ref()).to_owned()), ..row },
+        Receiver::Store(site) => {
+            let peer_sessions = site.as_ref().map(|_| session.sessions);
+            Stored { peer: Some(SiteName::store_name(site.as_ref()).to_owned()), peer_sessions, ..row }
+        }
     }
 }
 

@@ -16,9 +16,13 @@ const HOLDER_ROWS: usize = 10;
 pub(super) fn table(tenants: &Tenants, survey: &Survey, query: &Query) -> Result<Value, String> {
     let columns: &[Column<Stored>] = &[
         ("tenant", |row| Cell::text(row.tenant.clone())),
-        ("agent", |row| Cell::text(row.agent.clone().unwrap_or_default())),
+        ("agent", |row| {
+            let store = row.peer.as_ref().map(|peer| format!("@{peer}"));
+            Cell::text(row.agent.clone().or(store).unwrap_or_default())
+        }),
         ("client", |row| Cell::text(row.client_id.clone().unwrap_or_default())),
         ("peer", |row| Cell::text(row.peer.clone().unwrap_or_default())),
+        ("devices", |row| Cell::count_if_known(row.peer_sessions)),
         ("state", |row| Cell::text(state(row))),
         ("absent", |row| Cell::count_if_known(row.absent_s)),
         ("waiting", |row| Cell::count(row.backlog)),

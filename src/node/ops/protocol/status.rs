@@ -63,6 +63,18 @@ pub struct Status {
     /// A line for each limit of stored MQTT sessions that is nearly used up, and for a client that was lately refused room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub session_shortages: Vec<String>,
+    /// A line for each stream about which a home and a site disagree.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub site_gaps: Vec<String>,
+    /// Streams that this site lacks although their home still asks for them, as `<tenant>/<stream>`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected_streams: Vec<String>,
+    /// Sites that are known to have no MQTT message for this home, as `<tenant>/<site>`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drained_sites: Vec<String>,
+    /// A line for each change that takes effect at the broker's next start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaits_restart: Vec<String>,
     /// The last backup. Absent in a report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,

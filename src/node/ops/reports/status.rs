@@ -14,6 +14,7 @@ use glocal_store::{CellStatus, Role};
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::CopyState;
 
+use super::sites;
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
 use crate::net::tunnel::congestion_advice;
@@ -69,6 +70,10 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         damaged_rows: survey.as_ref().map(|survey| survey.damaged).filter(|rows| *rows > 0 && one.is_none()),
         dropping_queues: survey.as_ref().map(|survey| dropping_queues(context, survey, only)).unwrap_or_default(),
         session_shortages: survey.as_ref().map(|survey| session_shortages(context, survey, only)).unwrap_or_default(),
+        site_gaps: survey.as_ref().map(|survey| sites::gaps(context, survey, only)).unwrap_or_default(),
+        expected_streams: survey.as_ref().map(|survey| sites::expected(context, survey, only)).unwrap_or_default(),
+        drained_sites: survey.as_ref().map(|survey| sites::drained(context, survey, only)).unwrap_or_default(),
+        awaits_restart: awaits_restart(context, trust.bundle()).into_iter().collect(),
         waiting_copies: survey.map(|survey| waiting_copies(context, survey, only)),
         backup: one.is_none().then(|| LastBackup::read(&context.config().state_dir, unix_now())),
         brokers: if one.is_none() { context.controller.brokers.list(context.clock.now()) } else { Vec::new() },
@@ -101,6 +106,13 @@ pub(in crate::ops) fn cell(status: &CellStatus) -> Cell {
     }
 }
 
+/// Returns a line if the bundle has a setting that the broker has read only at its start.
+pub(in crate::ops) fn awaits_restart(context: &Context, bundle: &Bundle) -> Option<String> {
+    let (planned, used) = (bundle.head().max_payload_bytes, context.shared.max_payload_bytes);
+    (planned != used)
+        .then(|| format!("max_payload is {planned} in the plan, and {used} here until this broker restarts"))
+}
+
 fn system_advice(context: &Context) -> Vec<String> {
     let mut lines = if context.bridges.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
     lines.extend(context.streams.store().priority_error().map(|error| {
@@ -118,7 +130,7 @@ fn device_advice(context: &Context, tenant: &Tenant) -> Option<String> {
     (!subjects.is_empty()).then(|| {
         format!(
             "devices of {} publish to {subjects}, which only the home stores: a cut refuses these messages, and in MQTT 3.1.1 all \
-             later ones wait; create the stream with --site {site}, and let the home copy it with --source NAME@{site}",
+             later ones wait; 'glocal stream create NAME --at-sites --update' stores them at the site {site}, too",
             tenant.id()
         )
     })

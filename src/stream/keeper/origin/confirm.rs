@@ -154,6 +154,7 @@ impl Keeper {
         if self.catalog.consumer(id)?.position.looked >= confirmed {
             return Ok(Progress::Done(()));
         }
+        self.note_confirmed();
         let stream = self.catalog.stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
         let last = stream.state.last.min(confirmed);

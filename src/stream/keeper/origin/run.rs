@@ -127,6 +127,10 @@ struct Sent {
 }
 
 impl Run {
+    pub(in crate::keeper) const fn is_of_marked(&self) -> bool {
+        self.number & Request::OF_MARKED != 0
+    }
+
     pub(super) fn new(request: &Request, to: Address, creator: Arc<Creator>, from: Continuation, now: Time) -> Self {
         Self {
             number: request.number,

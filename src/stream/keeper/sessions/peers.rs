@@ -68,6 +68,8 @@ pub(super) struct Peer {
     pub(super) has_ended: bool,
     /// Number of acknowledged messages that its queue has dropped since the start.
     pub(super) lost: u64,
+    /// Number of the sessions of a site, by its last request.
+    pub(super) sessions: u64,
     is_unreachable: bool,
     /// State of the series of batches (the *run*) in which it reads this store's queue.
     sending: Option<Sending>,
@@ -101,6 +103,11 @@ impl Peer {
     /// Returns the name of a store's account. No certificate has such a name.
     pub(super) fn name_of(site: Option<&SiteName>) -> String {
         format!("@{}", SiteName::store_name(site))
+    }
+
+    /// Returns true if the peer is known to have no message for this store.
+    pub(super) fn is_drained(&self) -> bool {
+        self.is_connected() && self.receiving.is_drained()
     }
 
     /// Returns true if both directions have a run.

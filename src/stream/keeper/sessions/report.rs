@@ -92,6 +92,10 @@ pub struct SessionReport {
     pub dropped: u64,
     /// For another store, the number of those since the start that it was owed.
     pub lost: u64,
+    /// For a site, the number of its own sessions.
+    pub sessions: u64,
+    /// For another store, true if it is known to have no message for this one.
+    pub is_drained: bool,
 }
 
 impl Keeper {
@@ -130,7 +134,11 @@ impl Keeper {
 
         let present = peers.iter().filter(|(_, peer)| !peer.has_ended);
         report.peers = present
-            .map(|(number, peer)| sessions.report(*number, Receiver::Store(peer.site.clone()), peer.is_connected()))
+            .map(|(number, peer)| SessionReport {
+                sessions: peer.sessions,
+                is_drained: peer.is_drained(),
+                ..sessions.report(*number, Receiver::Store(peer.site.clone()), peer.is_connected())
+            })
             .collect();
         Some(report)
     }
@@ -204,6 +212,16 @@ impl Sessions {
         let (size, dropped) = self.queues.get(number).map(|queue| (queue.size, queue.dropped)).unwrap_or_default();
         let (backlog, backlog_bytes) = (size.messages, size.bytes);
         let lost = self.peers.get(&number).map_or(0, |peer| peer.lost);
-        SessionReport { receiver, is_connected, absent_seconds: None, backlog, backlog_bytes, dropped, lost }
+        SessionReport {
+            sessions: 0,
+            is_drained: false,
+            receiver,
+            is_connected,
+            absent_seconds: None,
+            backlog,
+            backlog_bytes,
+            dropped,
+            lost,
+        }
     }
 }

@@ -30,6 +30,7 @@ impl Keeper {
             return;
         }
         self.sites = sites;
+        self.plan_definitions();
         for stream in self.copying_streams() {
             self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
         }
@@ -298,7 +299,16 @@ impl Keeper {
     /// their creator, so that an update by a short-lived agent does not end them later.
     pub(in crate::keeper) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        let is_refused = |source: &Source| source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused);
+        // The origins of a stream at every site may not have noticed yet that its creator has lost the rights.
+        let is_lapsed = |source: &Source| {
+            let Some(plan) = source.plan.as_ref().filter(|_| config.is_at_sites()) else { return false };
+            let creator = rights.of_agent(&source.row.creator);
+            creator.is_some_and(|creator| self.check_creator(config, &plan.origin, &*creator).is_err())
+        };
+        let has_lapsed = self.sources.of(stream).next().is_some_and(|(_, source)| is_lapsed(source));
+        let is_refused = |source: &Source| {
+            has_lapsed || source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused)
+        };
         let refused = self.sources.of(stream).filter(|(_, source)| is_refused(source));
         let mut plans: BTreeMap<_, _> =
             refused.filter_map(|(_, source)| source.plan.as_ref()).map(|plan| (plan.index, Arc::clone(plan))).collect();

@@ -13,7 +13,7 @@ use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use super::arrivals::Arrival;
-use super::{Activity, Fault, Run};
+use super::{Activity, Fault, Run, Source};
 use crate::config::Transform;
 use crate::keeper::advisory::reason_text;
 use crate::keeper::cache::READ_BYTES_PER_COST;
@@ -38,6 +38,9 @@ impl Keeper {
             return;
         }
         self.sources.unreachable.remove(store);
+        if let Some(site) = site {
+            self.offer_all_to(site);
+        }
         self.cache.visit(self.sources.all.len());
         let of_store = self.sources.all.iter().filter(|(_, source)| source.store(&self.sites) == store);
         for id in of_store.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -68,6 +71,9 @@ impl Keeper {
             return;
         }
         let Some((id, number)) = parse_key(key) else { return };
+        if let Some(site) = from.filter(|_| id == SourceId::planner(id.stream)) {
+            return self.answer_offer(id.stream, site, number, &payload);
+        }
         if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
             return;
         }
@@ -124,6 +130,7 @@ impl Keeper {
     fn end_run(&mut self, id: SourceId) {
         let Ok(source) = self.sources.source_mut(id) else { return };
         let origin = source.origin_name(&self.sites);
+        let (name, store) = (source.row.origin.stream.clone(), source.store(&self.sites).to_owned());
         let Some(run) = source.run_mut() else { return };
         let Some(error) = run.refusal.take() else {
             // An origin whose answers never fit must not keep both ends busy.
@@ -144,6 +151,32 @@ impl Keeper {
         };
         let description = format!("'{origin}' answers: {}", reason_text(error.description.as_bytes()));
         self.fail_source(id, Fault { state, error: ApiError { description, ..error } });
+        if state == CopyState::Missing && self.catalog.stream_id(&name).ok() == Some(id.stream) {
+            self.note_lost_stream(id.stream, &store);
+        }
+    }
+
+    /// Lets the copy of a stream ask at once that has not found its namesake at a site.
+    pub(in crate::keeper) fn resume_missing(&mut self, stream: StreamId, site: &str) {
+        let Ok(name) = self.catalog.stream(stream).map(|stream| &stream.row.config.name) else { return };
+        let is_waiting = |source: &Source| {
+            let is_missing = source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Missing);
+            is_missing && source.row.origin.store == site && source.row.origin.stream == *name
+        };
+        let waiting: Vec<_> =
+            self.sources.of(stream).filter(|(_, source)| is_waiting(source)).map(|(id, _)| id).collect();
+        for id in waiting {
+            if let Ok(source) = self.sources.source_mut(id) {
+                source.fault = None;
+            }
+            // A site that confirms a stream and then lacks it must not keep both ends busy.
+            self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
+        }
+    }
+
+    /// Returns true if a copy belongs to a stream of the home that exists at every site.
+    fn is_of_marked(&self, id: SourceId) -> bool {
+        self.site().is_none() && self.catalog.marked.contains(&id.stream)
     }
 
     /// Ends the run of a copy with a fault. The pauses before its next requests grow.
@@ -196,6 +229,7 @@ impl Keeper {
             Activity::Running(run) if !run.batches.is_empty() => return self.store_next(id),
             Activity::Running(run) if run.has_hole => self.end_run(id),
             Activity::Running(run) if run.takes_packed() != self.quota.compresses => self.begin_run(id, false)?,
+            Activity::Running(run) if run.is_of_marked() != self.is_of_marked(id) => self.begin_run(id, false)?,
             Activity::Running(run) if run.repeats_at > self.now => return Ok(Progress::Done(Some(run.repeats_at))),
             Activity::Running(_) => self.repeat_request(id)?,
         }
@@ -229,7 +263,8 @@ impl Keeper {
         }
         let metered = if self.sources.metered.contains(source.store(&self.sites)) { Request::METERED } else { 0 };
         let takes_packed = if self.quota.compresses { Request::TAKES_PACKED } else { 0 };
-        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed | metered;
+        let of_marked = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
+        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed | metered | of_marked;
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));

@@ -44,6 +44,7 @@ pub(super) struct Peer {
     /// True if no agent has the names that begin with `x.`.
     pub(super) denies_x: AtomicBool,
     pub(super) denies_purges: AtomicBool,
+    pub(super) is_site: AtomicBool,
 }
 
 impl Rights for Peer {
@@ -55,11 +56,16 @@ impl Rights for Peer {
         true
     }
 
+    fn is_home(&self) -> bool {
+        !self.is_site.load(Ordering::Relaxed)
+    }
+
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
         let is_known = creator == "bob" || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
         let denied = if self.denies_x.load(Ordering::Relaxed) { "x." } else { " " };
         let denied = if self.denies_purges.load(Ordering::Relaxed) { "$JS.API.STREAM.PURGE." } else { denied };
-        is_known.then(|| Arc::new(Agent { name: "", denied }) as Arc<dyn Rights>)
+        let name = if creator == "bob" { "bob" } else { "alice" };
+        is_known.then(|| Arc::new(Agent { name, denied }) as Arc<dyn Rights>)
     }
 
     fn may_read(&self, _: &RawFilter) -> bool {

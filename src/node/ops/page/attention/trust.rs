@@ -4,6 +4,7 @@ use glocal_core::access::bundle::BundleState;
 use glocal_core::text::shell_word;
 
 use super::{Attention, Inputs, Level, Problem, counted};
+use crate::controller::enrolment;
 use crate::reload::awaited;
 use crate::trust::unix_now;
 
@@ -23,8 +24,13 @@ pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
     attention.add_first(context.reloader.pending.texts(), |text| {
         Problem::new(Level::Warning, "A file is not in force", text, inputs.command("reload"))
     });
-    attention.add_first(context.controller.enrolment.warnings(), |text| {
-        Problem::new(Level::Warning, "Enrolment or renewal has a problem", text, &status)
+    attention.add_first(context.controller.enrolment.warnings_by_work(), |(work, text)| {
+        let title = match work {
+            enrolment::REKEY_PHASE => "A rekey is under way",
+            enrolment::ROOT_KEY => "The root's key is on this machine",
+            _ => "Enrolment or renewal has a problem",
+        };
+        Problem::new(Level::Warning, title, text, &status)
     });
     attention.add_largest(awaited(context).into_iter().map(|section| (!section.in_force, section)), |section| {
         let level = if section.in_force { Level::Warning } else { Level::Critical };

@@ -215,7 +215,7 @@ export const VIEWS = [
     charts: [],
     table: {
       name: "devices",
-      title: "Stored MQTT sessions on this broker",
+      title: "Stored MQTT sessions on this broker, and its queues for other stores",
       hint: "Tenant, client, client id, store or state",
       sort: "backlog",
       columns: [
@@ -223,6 +223,7 @@ export const VIEWS = [
         { key: "agent", title: "Client" },
         { key: "client", title: "Client id" },
         { key: "peer", title: "Other store" },
+        { key: "devices", title: "Its devices", number: count },
         { key: "state", title: "State", text: badge },
         { key: "absent", title: "Absent for", number: duration },
         { key: "waiting", title: "Messages", number: count },

@@ -38,6 +38,8 @@ pub(super) struct Receiving {
     pub(super) bytes: u64,
     /// True if something was lost. The batches before it are still taken.
     has_gap: bool,
+    /// True if the last batch was empty.
+    has_all: bool,
     /// True if the peer must be told that this store has taken a retained message.
     pub(super) owes_receipt: bool,
     /// Time at which the request is repeated, or `None` without a run.
@@ -49,6 +51,11 @@ impl Receiving {
     /// Ends the run. The next one has a higher number.
     pub(super) fn stop(&mut self) {
         *self = Self { run: self.run, ..Self::default() };
+    }
+
+    /// Returns true if this store has taken all that the peer had at its last batch.
+    pub(super) fn is_drained(&self) -> bool {
+        self.has_all && self.batches.is_empty() && self.parts == 0
     }
 
     /// Returns the time since the run has begun, in milliseconds.
@@ -79,6 +86,7 @@ impl Receiving {
         }
         self.bytes = bytes;
         self.expected = batch.until;
+        self.has_all = batch.entries.is_empty();
         let delay_ms = part.sent_ms.map_or(0, |sent_ms| self.transit.delay_ms(sent_ms, now));
         if !batch.entries.is_empty() {
             self.batches.push_back((batch, packed, Time(now.0.saturating_sub(delay_ms.saturating_mul(1000)))));
@@ -127,6 +135,7 @@ impl Sessions {
             takes_packed: receiving.takes_packed,
             takes_stamps: true,
             lost_until: peer.sending.as_ref().map_or(0, |sending| sending.lost_until),
+            sessions: if keeper.site().is_some() { self.clients.len() as u64 } else { 0 },
         };
         let target = Target::Store { site: peer.site.clone(), stream: RETAINED_STREAM.to_owned() };
         let answer = Answer { reply: PEER_KEY.to_owned(), ..Answer::new(target, request.encode()) };

@@ -162,6 +162,7 @@ impl Sessions {
         let has_progress = self.confirm_entries(keeper, number, confirmed);
         let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
         peer.is_unreachable = false;
+        peer.sessions = request.sessions;
         self.ready.insert(number);
         if let Some(sending) = peer.sending.as_mut().filter(|sending| sending.run == request.run && sending.to == *to) {
             // The empty batch shows the peer if the last one was lost.

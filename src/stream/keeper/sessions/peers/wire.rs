@@ -36,6 +36,8 @@ pub(super) struct Request<'r> {
     /// Position that the other store has once confirmed in the opposite queue, if it has gone back behind that. Otherwise 0, which is
     /// not sent.
     pub(super) lost_until: u64,
+    /// Number of the sessions at a site that asks. 0 is not sent.
+    pub(super) sessions: u64,
 }
 
 /// Piece of a batch that fits into one message of the mesh.
@@ -75,8 +77,11 @@ impl<'r> Request<'r> {
         let mut out = vec![TAG];
         out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
         out.number(self.takes_packed.into()).number(self.takes_stamps.into());
-        if self.lost_until > 0 {
+        if self.lost_until > 0 || self.sessions > 0 {
             out.number(self.lost_until);
+        }
+        if self.sessions > 0 {
+            out.number(self.sessions);
         }
         out
     }
@@ -91,6 +96,7 @@ impl<'r> Request<'r> {
             takes_packed: read.number() == Some(1),
             takes_stamps: read.number() == Some(1),
             lost_until: read.number().unwrap_or(0),
+            sessions: read.number().unwrap_or(0),
         })
     }
 }

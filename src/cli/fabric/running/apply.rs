@@ -1,0 +1,153 @@
+//! `glocal fabric apply` at a controller: puts a plan into force, or only shows its changes.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use glocal_controller::Directory;
+use glocal_controller::directory::{Change, Preview};
+use glocal_controller::edit::{dropped_cas, dropped_grants, removals, with_own_cas};
+use glocal_core::access::bundle::Bundle;
+use glocal_fabric::{Above, Options, Plan};
+use serde_json::json;
+
+use super::{Common, confirm};
+use crate::cli::control::{Control, advised};
+use crate::cli::fabric::caution::{warn_of_backlogs, warn_of_single_port};
+use crate::cli::failure::with_hint;
+use crate::cli::input::{self, is_interactive};
+use crate::cli::output::{self, complain, note};
+use crate::cli::usage;
+
+/// Applies a plan to the running fabric; by default the controller's own file.
+pub(in crate::cli::fabric) fn run(
+    file: Option<&Path>,
+    options: Options,
+    (yes, is_dry): (bool, bool),
+    common: &Common,
+) -> anyhow::Result<ExitCode> {
+    let Options { above, rotate, .. } = options;
+    let control = common.change.control().map_err(|error| match file {
+        Some(_) => {
+            usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller")
+        }
+        None => error,
+    })?;
+    let read = |file| anyhow::Ok(with_own_cas(&input::read_plan_text(file)?, file)?);
+    let (given, own_cas) = file.map(read).transpose()?.unzip();
+    control.installation.as_owner(|| {
+        let directory = &control.directory;
+        // These files are named by their contents, and count only if a plan names them.
+        directory.add_own_cas(&own_cas.unwrap_or_default())?;
+        let text = given.map_or_else(|| directory.edited_text(), Ok)?;
+        let new = directory.parse(&text).map_err(advised)?;
+        control.check_release(&text)?;
+        // A controller that has just started may be about to learn of changes that the directory has missed.
+        drop(control.turn()?);
+        let lost = list_lost(directory, &new)?;
+        let is_repair = caution(&control, &new, &above, &lost, yes || is_dry)?;
+
+        let turn = control.turn()?;
+        anyhow::ensure!(list_lost(directory, &new)? == lost, "another command has changed the fabric meanwhile");
+        let before = directory.bundle().ok();
+        let beside_bundle = directory.changes_beside_bundle(&text);
+        let (plan, above) = (Some(text), Some(above));
+        let change = || Change {
+            plan: plan.clone(),
+            above: above.clone(),
+            rotate: rotate.clone(),
+            is_repair,
+            ..control.change()
+        };
+        let differences = |after: &Bundle| {
+            let in_bundle = before.as_ref().map(|before| glocal_fabric::diff::diff(before, after));
+            [in_bundle.unwrap_or_default(), beside_bundle.clone()].concat()
+        };
+        if is_dry || !is_repair {
+            let preview = turn.preview(change()).map_err(advised)?;
+            if !is_repair {
+                refuse_overruled(&preview)?;
+            }
+            if is_dry {
+                return show(&preview, &differences(&preview.bundle), before.as_ref(), &lost, common.json);
+            }
+        }
+        let mut changed = turn.apply(change()).map_err(advised)?;
+        let after = directory.bundle()?;
+        drop(turn);
+        changed.applied.warnings.extend(restart_warning(before.as_ref(), &after));
+        let differences = differences(&after);
+        control.conclude(&changed, &differences, json!({"differences": differences}), common.json)
+    })
+}
+
+/// Returns what the new plan removes, in words.
+fn list_lost(directory: &Directory, new: &Plan) -> anyhow::Result<Vec<String>> {
+    let mut lost = removals(&directory.applied()?, new);
+    // The first apply may have ended before it signed a bundle.
+    if let Ok(bundle) = directory.bundle() {
+        lost.extend(dropped_cas(&bundle, new));
+        lost.extend(dropped_grants(&bundle, new));
+    }
+    Ok(lost)
+}
+
+/// Warns of side effects, and asks unless the user has confirmed them. Returns true if the apply repairs a restored directory.
+fn caution(control: &Control, new: &Plan, above: &Above, lost: &[String], is_confirmed: bool) -> anyhow::Result<bool> {
+    let further = match above {
+        Above::Bundle(file) => Some(file.as_path()),
+        Above::Version(_) => None,
+    };
+    let missed = control.directory.missed(further)?;
+    for difference in missed.iter().flat_map(|missed| &missed.differences) {
+        note(&format!("since this directory's last apply: {difference}"));
+    }
+    let old = control.directory.applied()?;
+    warn_of_backlogs(control, &old, new);
+    // A script may change the configuration after the plan, so only a terminal asks about the port.
+    let asks_about_port = warn_of_single_port(control, &old, new) && is_interactive();
+    if (!lost.is_empty() || missed.is_some() || asks_about_port) && !is_confirmed {
+        if missed.is_some() {
+            note("the apply undoes each of these changes that the plan lacks; 'glocal fabric recover' adds them");
+        }
+        let undone = missed.as_ref().map(|missed| missed.undone_by(new)).unwrap_or_default();
+        confirm(&[lost.to_vec(), undone].concat())?;
+    }
+    Ok(missed.is_some())
+}
+
+fn refuse_overruled(preview: &Preview) -> anyhow::Result<()> {
+    if preview.overruled.is_empty() {
+        return Ok(());
+    }
+    let error = anyhow!(
+        "administrators keep the tenant's rules, so these lines would have no effect: {}",
+        preview.overruled.join("; ")
+    );
+    Err(with_hint(error, "nothing was changed; take them out of the plan, and add them with 'glocal tenant apply'"))
+}
+
+fn restart_warning(before: Option<&Bundle>, after: &Bundle) -> Option<String> {
+    let has_changed = before?.head().max_payload_bytes != after.head().max_payload_bytes;
+    has_changed.then(|| {
+        "max_payload takes effect at each broker when it restarts; 'glocal status' names those that wait".to_owned()
+    })
+}
+
+fn show(
+    preview: &Preview,
+    differences: &[String],
+    before: Option<&Bundle>,
+    lost: &[String],
+    json: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut warnings = preview.applied.warnings.clone();
+    warnings.extend(restart_warning(before, &preview.bundle));
+    warnings.extend(lost.iter().map(|what| format!("the apply asks before it removes {what}")));
+    preview.applied.notes.iter().for_each(|text| complain("note", text));
+    warnings.iter().for_each(|text| complain("warning", text));
+    output::print(json, &json!({"differences": differences, "warnings": warnings}), |out| {
+        out.lines(differences)?;
+        out.line(if differences.is_empty() { "no difference" } else { "dry run: nothing was changed" })
+    })
+}

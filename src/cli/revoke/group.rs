@@ -1,0 +1,185 @@
+//! Revokes several clients of one tenant in one change: those with a prefix, or those that one administrator has enrolled.
+//!
+//! A revocation names one client, so only the names that the controller knows can be revoked.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use glocal_controller::names::Holder;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::Chain;
+use glocal_enroll::api::{ClientInfo, TokenInfo};
+use glocal_fabric::bundle::Revocations;
+use serde_json::json;
+
+use super::{all_of, parse_agent, revocations_of, schedules_stay, still_connects};
+use crate::cli::control::{WaitArgs, advised, with_tenant_id};
+use crate::cli::failure::with_hint;
+use crate::cli::input::{agrees, is_interactive};
+use crate::cli::output::{self, complain, counted, note};
+use crate::cli::reach::{self, Reporter};
+use crate::cli::runtime::block_on;
+use crate::cli::token::{self, Actor, Common};
+use crate::cli::{clients, tenant};
+
+const UNKNOWN_NAMES: &str = "the list lacks clients of a tenant's own CA, those that have joined after the controller's last restored backup, and, with \
+     --enrolled-by, those of deleted tokens";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Choice<'c> {
+    /// `<tenant>/<region>/<beginning of a name>`.
+    Prefix(&'c str),
+    /// `<tenant>/<region>/<name>` of an administrator.
+    EnrolledBy(&'c str),
+}
+
+/// Result of a revocation.
+pub(in crate::cli) struct Revoked {
+    version: u64,
+    /// Brokers of the tenant that have not confirmed it, if that is known.
+    pub(in crate::cli) open: Option<Vec<String>>,
+}
+
+/// A choice with the id of its tenant.
+struct Group {
+    tenant: TenantId,
+    prefix: String,
+    /// `<region>/<name>` of the administrator.
+    by: Option<String>,
+}
+
+impl Group {
+    fn of(choice: Choice<'_>, actor: &Actor) -> anyhow::Result<Self> {
+        // Any letter completes a prefix to a name.
+        let name = match choice {
+            Choice::Prefix(prefix) => format!("{prefix}x"),
+            Choice::EnrolledBy(name) => name.to_owned(),
+        };
+        let mut name = match actor {
+            Actor::Operator(control) => with_tenant_id(&control.directory.applied()?, &name)?,
+            Actor::Administrator(_) => name,
+        };
+        let (tenant, place) = parse_agent(&name)?;
+        if matches!(choice, Choice::EnrolledBy(_)) {
+            return Ok(Self { prefix: format!("{tenant}/"), tenant, by: Some(place.to_string()) });
+        }
+        name.pop();
+        Ok(Self { tenant, prefix: name, by: None })
+    }
+
+    fn has_token(&self, token: &TokenInfo) -> bool {
+        !token.purpose.broker
+            && token.purpose.name.starts_with(&self.prefix)
+            && (self.by.is_none() || token.by == self.by)
+    }
+
+    /// Returns the names in the group that are not revoked yet.
+    fn names(&self, actor: &Actor) -> anyhow::Result<BTreeSet<String>> {
+        let tokens = token::list(actor)?;
+        let enrolled: BTreeSet<_> =
+            tokens.iter().filter(|token| self.has_token(token)).flat_map(|token| &token.enrolled).collect();
+        let is_chosen = |client: &ClientInfo| {
+            if self.by.is_some() { enrolled.contains(&client.name) } else { client.name.starts_with(&self.prefix) }
+        };
+        let clients = clients::list(actor, Some(self.tenant.as_str()))?;
+        let valid = clients.into_iter().filter(|client| client.state != "revoked" || !client.earlier_keys.is_empty());
+        let mut names: BTreeSet<_> = valid.filter(is_chosen).map(|client| client.name).collect();
+        match actor {
+            Actor::Operator(control) if self.by.is_none() => {
+                let (plan, bundle) = (control.directory.applied()?, control.directory.bundle()?);
+                let planned = plan
+                    .agents
+                    .iter()
+                    .filter(|one| bundle.revoked_before(&one.tenant, &one.region, &one.name, false).is_none());
+                let planned = planned.map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name));
+                names.extend(planned.filter(|name| name.starts_with(&self.prefix)));
+            }
+            Actor::Operator(_) => {}
+            Actor::Administrator(options) => {
+                let own = crate::cli::join::keys::agent_name(&Chain::of(options)?);
+                if names.remove(&own) {
+                    complain("note", &format!("your own name stays; 'glocal revoke --agent {own}' ends it"));
+                }
+            }
+        }
+        Ok(names)
+    }
+}
+
+pub(super) fn run(choice: Choice<'_>, is_confirmed: bool, common: &Common) -> anyhow::Result<ExitCode> {
+    let actor = common.actor()?;
+    let group = Group::of(choice, &actor)?;
+    let listed = group.names(&actor)?;
+    let open: Vec<_> = token::list(&actor)?.into_iter().filter(|token| token.state == "open").collect();
+    let (ended, others): (Vec<_>, Vec<_>) = open.iter().partition(|token| group.has_token(token));
+    complain("note", UNKNOWN_NAMES);
+    if listed.is_empty() && ended.is_empty() {
+        let error = anyhow!("no known client that is not revoked, and no open token, fits");
+        return Err(with_hint(error, "nothing was revoked; 'glocal clients' and 'glocal token list' show the names"));
+    }
+    if !is_confirmed && is_interactive() {
+        listed.iter().for_each(|name| note(&format!("would revoke {name}")));
+        let question =
+            format!("Revoke {}, and end {}?", counted(listed.len(), "client"), counted(ended.len(), "token"));
+        anyhow::ensure!(agrees(&question)?, "nothing was revoked");
+    }
+    for token in &ended {
+        token::end(&actor, &token.id)?;
+    }
+    let is_wider =
+        |token: &&&TokenInfo| token.purpose.name.strip_suffix('*').is_some_and(|start| group.prefix.starts_with(start));
+    for TokenInfo { id, purpose, .. } in others.iter().filter(|_| group.by.is_none()).filter(is_wider) {
+        complain(
+            "warning",
+            &format!("token {id} for {} is still open; 'glocal token delete {id}' ends it", purpose.name),
+        );
+    }
+
+    // A token may have enrolled a further client meanwhile.
+    let mut names = listed;
+    names.extend(group.names(&actor)?);
+    let places = names.iter().map(|name| Ok(parse_agent(name)?.1)).collect::<anyhow::Result<Vec<_>>>()?;
+    let wait = common.change.wait;
+    let revoked = if places.is_empty() { None } else { Some(revoke(&actor, &group.tenant, &places, wait)?) };
+    let open = revoked.as_ref().and_then(|revoked| revoked.open.as_deref());
+    let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
+    let version = revoked.as_ref().map(|revoked| revoked.version);
+    let document =
+        json!({"version": version, "revoked_clients": names, "deleted_tokens": ids, "still_connects_at": open});
+    output::print(common.json, &document, |out| {
+        out.lines(ids.iter().map(|id| format!("token {id} has ended")))?;
+        out.lines(names.iter().map(|name| format!("revoked {name}")))?;
+        out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
+        out.lines(still_connects("each of them", open.unwrap_or_default()))
+    })?;
+    version.map_or(Ok(()), |version| reach::require(wait, version, open))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Revokes all certificates that these clients have so far, and waits for the brokers.
+pub(in crate::cli) fn revoke(
+    actor: &Actor,
+    tenant: &TenantId,
+    places: &[NodeId],
+    wait: WaitArgs,
+) -> anyhow::Result<Revoked> {
+    match actor {
+        Actor::Operator(control) => control.installation.as_owner(|| {
+            let turn = control.turn()?;
+            let holders = Vec::from_iter(places.iter().map(|place| Holder::Agent(tenant.clone(), place.clone())));
+            let of_agents = [(tenant.clone(), revocations_of(control, &holders)?)].into();
+            let changed =
+                turn.revoke(Revocations { of_agents, ..Revocations::default() }, control.change()).map_err(advised)?;
+            drop(turn);
+            let open = control.spread(&changed)?.lacking(&changed.plan, Some(tenant));
+            Ok(Revoked { version: changed.applied.bundle_version, open: Some(open) })
+        }),
+        Actor::Administrator(options) => {
+            let reporter = block_on(Reporter::open(options, wait))?;
+            let version = tenant::revoke(options, tenant, || places.iter().map(all_of).collect())?;
+            let Some(reporter) = reporter else { return Ok(Revoked { version, open: None }) };
+            Ok(Revoked { version, open: block_on(async { Ok(reporter.pending(version).await) })? })
+        }
+    }
+}

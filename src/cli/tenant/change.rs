@@ -1,0 +1,260 @@
+//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. An apply that has stopped can be
+//! repeated.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use glocal_client::ConnectOptions;
+use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPart, TenantRefusal};
+use glocal_fabric::diff;
+use glocal_fabric::plan::{PartFile, parse_tenant_file};
+use glocal_settings::ConfigErrors;
+use serde_json::json;
+
+use super::declared::Declared;
+use super::desk::Desk;
+use super::steps::Steps;
+use super::{cautions, streams};
+use crate::cli::clients::warn_of_confinement;
+use crate::cli::connect::connect;
+use crate::cli::control::WaitArgs;
+use crate::cli::failure::with_hint;
+use crate::cli::input::{agrees, is_interactive, read_plan_text};
+use crate::cli::output::{self, complain, escape, note};
+use crate::cli::reach::{self, Reporter};
+use crate::cli::stream::{Home, at_sites};
+
+/// Time in which new rules usually reach a home that is not the controller. Only then does it know who has lost rights.
+const RULES_DELAY: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Diff,
+    DryRun,
+    Apply { is_confirmed: bool },
+}
+
+pub(super) struct Change<'c> {
+    pub(super) options: &'c ConnectOptions,
+    pub(super) timeout: Duration,
+    pub(super) mode: Mode,
+    pub(super) wait: WaitArgs,
+    pub(super) json: bool,
+}
+
+/// The rules of a file, beside those in force.
+struct Rules<'d> {
+    desk: &'d Desk,
+    file: PartFile,
+    held: TenantAnswer,
+    lines: Vec<String>,
+}
+
+impl Change<'_> {
+    pub(super) async fn run(&self, file: &Path) -> anyhow::Result<ExitCode> {
+        let (part, declared) = parse_tenant_file(&read_plan_text(file)?, &file.display().to_string(), Declared::read)?;
+        for warning in &part.warnings {
+            complain("warning", &warning.to_string());
+        }
+        // A file with nothing but streams leaves the rules alone, and needs no administrator.
+        let has_rules = part.is_given || declared.is_empty();
+        let desk = if has_rules { Some(Desk::open(self.options.clone(), self.timeout).await?) } else { None };
+        let client = if declared.is_empty() { None } else { Some(connect(self.options.clone()).await?) };
+        let home = client.map(|client| Home::new(client, self.timeout, self.json));
+        let result = async {
+            let rules = match &desk {
+                Some(desk) => Some(self.compare_rules(desk, part).await?),
+                None => None,
+            };
+            self.change(rules, home.as_ref(), &declared).await
+        };
+        let result = result.await;
+        if let Some(desk) = desk {
+            desk.close().await;
+        }
+        if let Some(home) = home {
+            home.client.close().await;
+        }
+        result
+    }
+
+    async fn compare_rules<'d>(&self, desk: &'d Desk, file: PartFile) -> anyhow::Result<Rules<'d>> {
+        let held = desk.ask(None).await?;
+        // Only the tenant's own part is compared.
+        let before = Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);
+        let after = before.with_part(file.part.clone(), 0);
+        let mut lines = Vec::new();
+        diff::sections(&mut lines, &before, &after);
+        cautions::warn_of_file(&file.part, &held.part);
+        if self.mode != Mode::Diff && !lines.is_empty() {
+            let is_outdated = file.base.is_some_and(|base| base != held.digest);
+            anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
+            cautions::check_own_rights(self.options, &after)?;
+            if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
+                desk.check_releases().await?;
+            }
+            cautions::warn_of_closing(desk, &before, &after).await;
+        }
+        Ok(Rules { desk, file, held, lines })
+    }
+
+    async fn change(
+        &self,
+        rules: Option<Rules<'_>>,
+        home: Option<&Home>,
+        declared: &Declared,
+    ) -> anyhow::Result<ExitCode> {
+        let steps = match home {
+            Some(home) => Steps::between(&streams::read(home, Some(declared)).await?, declared),
+            None => Steps::default(),
+        };
+        if !steps.mistakes.is_empty() {
+            return Err(ConfigErrors::sorted(steps.mistakes).into());
+        }
+        let mut lines: Vec<_> =
+            steps.steps.iter().flat_map(|step| &step.lines).map(|line| escape(line.as_bytes())).collect();
+        lines.extend(rules.iter().flat_map(|rules| rules.lines.clone()));
+        let losses: Vec<_> = steps.steps.iter().flat_map(|step| step.losses.clone()).collect();
+        let held_version = rules.as_ref().map(|rules| rules.held.version);
+        let Mode::Apply { is_confirmed } = self.mode else {
+            for loss in &losses {
+                complain("warning", &format!("{loss}; the apply needs --yes"));
+            }
+            self.print(&lines, held_version, &[], !declared.is_empty())?;
+            return Ok(if self.mode == Mode::Diff && !lines.is_empty() {
+                ExitCode::FAILURE
+            } else {
+                ExitCode::SUCCESS
+            });
+        };
+        if !is_confirmed {
+            confirm(&losses, rules.as_ref())?;
+        }
+
+        // The administrator may revoke itself.
+        let reporter = if self.wait.wait.is_some() && rules.is_some() {
+            Reporter::open(self.options, self.wait).await?
+        } else {
+            None
+        };
+        if let Some(home) = home {
+            take_steps(home, &steps).await?;
+        }
+        let version = match rules {
+            Some(rules) => Some(rules.apply(!steps.steps.is_empty()).await?),
+            None => None,
+        };
+        let lacking = match home {
+            Some(home) => self.await_sites(home, &steps.marked, version != held_version).await?,
+            None => Vec::new(),
+        };
+        self.print(&lines, version, &lacking, !declared.is_empty())?;
+        at_sites::tell(&lacking, self.wait.wait.is_some())?;
+        if let Some((reporter, version)) = reporter.zip(version) {
+            reach::require(self.wait, version, reporter.pending(version).await.as_deref())?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the sites that lack the settings of these streams.
+    async fn await_sites(
+        &self,
+        home: &Home,
+        streams: &[String],
+        has_new_rules: bool,
+    ) -> anyhow::Result<Vec<at_sites::SiteState>> {
+        if has_new_rules && !streams.is_empty() {
+            tokio::time::sleep(RULES_DELAY).await;
+        }
+        let lacking = at_sites::await_sites(home, streams, self.wait.wait, true).await;
+        lacking.context("the changes are made, but the state of the sites is not known")
+    }
+
+    fn print(
+        &self,
+        lines: &[String],
+        version: Option<u64>,
+        lacking: &[at_sites::SiteState],
+        has_streams: bool,
+    ) -> anyhow::Result<()> {
+        let mut document = json!({"version": version, "differences": lines});
+        if let Some(document) = document.as_object_mut().filter(|_| has_streams) {
+            document.insert("lacking_sites".to_owned(), json!(lacking));
+        }
+        let last = match (lines.is_empty(), self.mode, version.filter(|_| !has_streams)) {
+            (true, _, Some(version)) => Some(format!("no difference to version {version} of the bundle")),
+            (true, _, None) => Some("no difference".to_owned()),
+            (false, Mode::Apply { .. }, Some(version)) => {
+                Some(format!("in force with version {version} of the bundle"))
+            }
+            (false, Mode::Apply { .. }, None) => Some("in force".to_owned()),
+            (false, Mode::DryRun, _) => Some("dry run: nothing was changed".to_owned()),
+            (false, Mode::Diff, _) => None,
+        };
+        output::print(self.json, &document, |out| out.lines(lines.iter().chain(&last))).map(drop)
+    }
+}
+
+impl Rules<'_> {
+    /// Returns the version of the bundle afterwards.
+    async fn apply(self, has_changed_streams: bool) -> anyhow::Result<u64> {
+        let Self { desk, file: PartFile { base, part, .. }, held, lines } = self;
+        if lines.is_empty() {
+            return Ok(held.version);
+        }
+        let checks_fleets = part.has_fleet_rules() && part.rules != held.part.rules;
+        let answer = desk.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await;
+        if answer.is_err() && has_changed_streams {
+            complain("note", "the streams are changed; run the same command again for the rules");
+        }
+        let version = answer?.version;
+        if checks_fleets {
+            match desk.clients().await {
+                Some(clients) => warn_of_confinement(clients.iter(), "if these are devices, add a rule for them"),
+                None if desk.is_at_controller() => {
+                    complain("note", "the clients were not checked; 'glocal clients --json' marks unconfined ones");
+                }
+                None => {}
+            }
+        }
+        Ok(version)
+    }
+
+    /// Returns true if the file lets every client do everything again.
+    fn opens_tenant(&self) -> bool {
+        let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
+        (is_bare(&self.file.part) && !is_bare(&self.held.part)) || cautions::opens(&self.held.part, &self.file.part)
+    }
+}
+
+/// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts have relied on it.
+fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
+    for loss in losses {
+        complain("warning", loss);
+    }
+    let opening = rules.filter(|rules| rules.opens_tenant() && is_interactive());
+    if let Some(rules) = opening {
+        rules.lines.iter().for_each(|line| note(line));
+        complain("warning", "with this file, each client without rules may read and write everything");
+    }
+    if (losses.is_empty() && opening.is_none()) || (is_interactive() && agrees("Go on?")?) {
+        return Ok(());
+    }
+    Err(with_hint(anyhow!("nothing was changed"), "pass --yes to go on"))
+}
+
+async fn take_steps(home: &Home, steps: &Steps) -> anyhow::Result<()> {
+    for (index, step) in steps.steps.iter().enumerate() {
+        let result = streams::take(home, step).await;
+        if result.is_err() && index > 0 {
+            for line in steps.steps.iter().take(index).flat_map(|step| &step.lines) {
+                complain("note", &format!("done: {line}"));
+            }
+            complain("note", "the rest is not changed; remove the cause, and run the same command again");
+        }
+        result?;
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Computes what a change of the fabric would do, and writes nothing.
+
+use glocal_core::access::bundle::Bundle;
+use glocal_fabric::{Applied, Plan};
+
+use super::{BUNDLE, Change, ChangeError, Checked, Turn, configured, read_bundle, reports};
+
+/// Result that a change would have.
+#[derive(Debug)]
+pub struct Preview {
+    /// The bundle afterwards. Keys that the change makes will differ.
+    pub bundle: Bundle,
+    /// Notes and warnings of the apply.
+    pub applied: Applied,
+    /// Rules and grants that the change adds to the plan, and that would have no effect, in words.
+    pub overruled: Vec<String>,
+}
+
+impl Turn<'_> {
+    /// Makes all checks of [`Self::apply`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn preview(&self, change: Change) -> Result<Preview, ChangeError> {
+        let directory = self.directory;
+        let Checked { old, plan, options, .. } = self.check(change)?;
+        let (mut applied, bundle) = glocal_fabric::apply::preview_bundle(&plan, &directory.fabric, &options)?;
+        let bundle = bundle.map_or_else(|| read_bundle(&directory.path(BUNDLE)), Ok)?;
+        applied.warnings.extend(plan.gap_warnings());
+        let Some(old) = old else { return Ok(Preview { bundle, applied, overruled: Vec::new() }) };
+        let has_own_file = |node: &_| reports::may_have_joined(directory, node) || node.is_controller();
+        applied.warnings.extend(configured::warnings(&old, &plan, has_own_file));
+        Ok(Preview { overruled: overruled(&old, &plan, &bundle), bundle, applied })
+    }
+}
+
+/// Returns what the `new` plan adds for tenants whose administrators have taken over their rules.
+fn overruled(old: &Plan, new: &Plan, bundle: &Bundle) -> Vec<String> {
+    let mut lines = Vec::new();
+    for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
+        let id = &section.tenant;
+        let rules = new.rules.iter().filter(|entry| entry.0 == *id && !section.rules.contains(&entry.1));
+        for (_, rule) in rules.filter(|entry| !old.rules.contains(entry)) {
+            lines.push(if rule.is_closing() { format!("'unlisted' of {id}") } else { format!("rule of {id}: {rule}") });
+        }
+        let grants = new.grants.iter().filter(|entry| entry.0 == *id && !section.grants.contains(&entry.1));
+        lines.extend(
+            grants.filter(|entry| !old.grants.contains(entry)).map(|(_, grant)| format!("grant of {id}: {grant}")),
+        );
+        let [was, is] = [old, new].map(|plan| plan.tenant(id.as_str()).is_some_and(|tenant| tenant.owner_only_replies));
+        lines.extend((is != was && is != section.owner_only_replies).then(|| format!("'owner_only_replies' of {id}")));
+    }
+    lines.dedup();
+    lines
+}

@@ -1,0 +1,79 @@
+//! The mark of a stream that exists at every site, and the settings that the sites take from the home.
+
+use glocal_core::jetstream::{AT_SITES_KEY, ApiError};
+use glocal_core::name::SiteName;
+use glocal_core::sender::SENDER_KEY;
+use glocal_core::site::api_prefix;
+use serde_json::{Map, Value, json};
+
+use super::StreamConfig;
+use crate::config::Origin;
+
+impl StreamConfig {
+    /// Returns true if the stream has the mark.
+    pub(crate) fn is_at_sites(&self) -> bool {
+        self.mark() == Some("true")
+    }
+
+    fn mark(&self) -> Option<&str> {
+        self.metadata.0.as_ref()?.get(AT_SITES_KEY).map(String::as_str)
+    }
+
+    fn is_bucket(&self) -> bool {
+        self.name.starts_with("KV_") || self.name.starts_with("OBJ_")
+    }
+
+    /// Refuses a mark on a stream whose messages would not reach the home, or the sites.
+    pub(crate) fn check_mark(&self, is_at_home: bool) -> Result<(), ApiError> {
+        let name = &self.name;
+        let is_whole = |origin: &Origin| origin.name == *name && origin.rules().eq([(">", "")]);
+        let collects = self.sources.iter().any(|source| is_whole(source) && source.is_of_all_sites());
+        let mirrors_home = self.mirror.as_deref().is_some_and(|of| is_whole(of) && of.store() == Some(SiteName::HOME));
+        let lack = match (self.mark(), is_at_home, self.is_bucket()) {
+            (None | Some("false"), ..) => return Ok(()),
+            (Some(other), ..) if other != "true" => "the value \"true\" or \"false\"".to_owned(),
+            _ if self.allow_msg_counter => "a stream without counters".to_owned(),
+            (_, true, true) if self.mirror.is_some() => "a bucket that is no mirror".to_owned(),
+            (_, true, false) if self.subjects.is_empty() || !collects => format!("subjects, and the source '{name}@*'"),
+            (_, false, true) if !mirrors_home => format!("a mirror of '{name}@home'"),
+            (_, false, false) if self.mirror.is_some() => "a stream that is no mirror".to_owned(),
+            _ => return Ok(()),
+        };
+        Err(ApiError::stream_config(format!("the metadata '{AT_SITES_KEY}' needs {lack}")))
+    }
+
+    /// Returns the settings for the sites, as a merge patch. A site's log takes no limit that would delete a message.
+    pub(crate) fn settings_for_sites(&self) -> Map<String, Value> {
+        let settings = if self.is_bucket() {
+            json!({
+                "mirror": { "name": self.name, "external": { "api": api_prefix(SiteName::HOME) } },
+                "mirror_direct": true,
+                "allow_direct": true,
+                "allow_rollup_hdrs": true,
+                "max_age": self.max_age,
+                "max_msgs_per_subject": self.max_msgs_per_subject,
+                "metadata": { AT_SITES_KEY: "true" },
+            })
+        } else {
+            json!({
+                "subjects": self.subjects,
+                "max_msg_size": self.max_msg_size,
+                "duplicate_window": self.duplicate_window,
+                "no_ack": self.no_ack,
+                "allow_rollup_hdrs": self.allow_rollup_hdrs,
+                "allow_atomic": self.allow_atomic,
+                "allow_batched": self.allow_batched,
+                "metadata": { AT_SITES_KEY: "true", SENDER_KEY: self.stores_sender().then_some("true") },
+            })
+        };
+        let Value::Object(mut settings) = settings else { return Map::new() };
+        // No update turns these off, so a site keeps them if it has them.
+        let lasting = [
+            ("allow_msg_ttl", self.allow_msg_ttl),
+            ("allow_msg_schedules", self.allow_msg_schedules && !self.is_bucket()),
+            ("deny_delete", self.deny_delete && self.is_bucket()),
+        ];
+        settings.extend(lasting.into_iter().filter(|(_, is_on)| *is_on).map(|(key, _)| (key.to_owned(), true.into())));
+        settings
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds the streams about which the home and a site disagree, for `glocal status`.
+
+use glocal_core::limits::{COPY_RUN_MS, EXPECTED_STREAMS_MAX, METERED_REFUSAL_MS_MAX, METERED_REST_MS};
+use glocal_core::name::SiteName;
+use glocal_core::time::Time;
+
+use super::DefinitionState;
+use crate::keeper::{Keeper, Operation, StreamId};
+use crate::protocol::Request;
+
+/// Difference between the streams of the home and those of a site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// At the home: a site has answered, and has not taken a definition.
+    NotTaken {
+        /// Name of the stream.
+        stream: String,
+        /// The site.
+        site: SiteName,
+        /// State of the definition there.
+        state: DefinitionState,
+        /// The site's answer.
+        cause: String,
+    },
+    /// At a site: the home has copied from this stream before and still asks for it, but it does not exist.
+    Expected(String),
+    /// At a site: this stream has the mark, but the home's stream is gone or has none.
+    Orphaned(String),
+}
+
+impl Keeper {
+    /// Notes a request for a stream that does not exist.
+    pub(in crate::keeper) fn note_missing_origin(&mut self, name: &str, request: &Request, operation: &Operation) {
+        // The home brings a marked stream back by itself.
+        let is_lost = request.position.is_some() && request.number & Request::OF_MARKED == 0;
+        if !is_lost || self.site().is_none() || request.store != SiteName::HOME || !operation.rights.is_home() {
+            return;
+        }
+        let (expected, now) = (&mut self.definitions.expected, self.now);
+        expected.retain(|_, asked_at| is_recent(*asked_at, now));
+        if expected.len() < EXPECTED_STREAMS_MAX || expected.contains_key(name) {
+            expected.insert(name.to_owned(), now);
+        }
+    }
+
+    /// Returns at most `max` gaps.
+    pub(crate) fn survey_gaps(&self, max: usize, now: Time) -> Vec<Gap> {
+        let name = |id: &StreamId| self.catalog.stream(*id).ok().map(|stream| stream.row.config.name.clone());
+        let offers = self.definitions.offers.iter().flat_map(|(id, offers)| offers.iter().map(move |one| (id, one)));
+        let not_taken = offers.filter_map(|(id, (site, offer))| {
+            let (state, cause) = offer.fault.clone()?;
+            Some(Gap::NotTaken { stream: name(id)?, site: site.clone(), state, cause })
+        });
+        let expected = self.definitions.expected.iter().filter(|(_, asked_at)| is_recent(**asked_at, now));
+        let expected = expected.filter(|(name, _)| self.catalog.any_id(name).is_none());
+        let orphaned = self.catalog.marked.iter().filter(|id| self.is_orphaned(**id, now)).filter_map(name);
+        let at_site = expected.map(|(name, _)| Gap::Expected(name.clone())).chain(orphaned.map(Gap::Orphaned));
+        not_taken.chain(at_site).take(max).collect()
+    }
+
+    fn is_orphaned(&self, id: StreamId, now: Time) -> bool {
+        let is_in_contact = self.site().is_some() && !self.sources.unreachable.contains(SiteName::HOME);
+        let Some(stream) = self.catalog.stream(id).ok().filter(|_| is_in_contact) else { return false };
+        // A mirror shows by itself that its origin is missing.
+        if stream.row.config.mirror.is_some() {
+            return false;
+        }
+        match self.collector_of(id) {
+            Some(consumer) => match &consumer.run {
+                Some(run) => !run.is_of_marked(),
+                None => now > consumer.used_at.plus_millis(2 * METERED_REST_MS),
+            },
+            None => {
+                stream.row.was_copied
+                    || self.clock.ns_at(now) / 1_000_000 > stream.row.created_ns / 1_000_000 + COPY_RUN_MS
+            }
+        }
+    }
+}
+
+/// Returns true if a copy that has asked at this time may still exist.
+fn is_recent(asked_at: Time, now: Time) -> bool {
+    now < asked_at.plus_millis(2 * METERED_REFUSAL_MS_MAX)
+}

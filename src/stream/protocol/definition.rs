@@ -1,0 +1,62 @@
+//! Encodes the *definition* of a stream, which the home sends to each site, and the site's answer.
+//!
+//! It travels like the request of a copy. Releases up to 0.7.0 refuse it as unreadable.
+
+use glocal_core::limits::{COPY_CREATOR_BYTES_MAX, STREAM_REQUEST_BYTES_MAX};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::request::text;
+use super::{VERSION, open};
+use crate::codec::Write;
+
+/// Number that stands where a [`super::Request`] has its purpose.
+const PURPOSE: u8 = 4;
+
+/// Settings that a stream of the home asks of its namesake at a site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Definition {
+    /// Time of the last change in nanoseconds since 1970, or later if a clock was wrong.
+    pub(crate) changed_ns: u64,
+    /// Agent with whose rights the site makes or changes its stream.
+    pub(crate) author: String,
+    /// Merge patch for the stream's configuration.
+    pub(crate) settings: Map<String, Value>,
+}
+
+/// Answer of a site that has no error, in JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Verdict {
+    /// The site's stream has these settings.
+    Taken,
+    /// The site has other settings from a definition of this time.
+    HasLater(u64),
+    /// The site has a stream of that name without the mark.
+    HasOwn,
+}
+
+impl Definition {
+    /// Returns true if the payload of a store's request claims to be a definition.
+    pub(crate) fn is_in(payload: &[u8]) -> bool {
+        payload.starts_with(&[VERSION, PURPOSE])
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION, PURPOSE];
+        let settings = serde_json::to_vec(&self.settings).unwrap_or_default();
+        out.number(self.changed_ns).bytes(self.author.as_bytes()).bytes(&settings);
+        out
+    }
+
+    /// Returns `None` if the payload is malformed, or exceeds a limit.
+    pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
+        let mut read = open(payload)?;
+        read.number().filter(|purpose| *purpose == u64::from(PURPOSE))?;
+        let changed_ns = read.number()?;
+        let author = text(&mut read, COPY_CREATOR_BYTES_MAX)?;
+        let settings = read.bytes().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
+        let settings = serde_json::from_slice(settings).ok()?;
+        read.is_over().then_some(Self { changed_ns, author, settings })
+    }
+}
