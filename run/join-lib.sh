@@ -367,3 +367,6 @@ adopt_planned_fabric() {
     stop_broker "$node"
     start_broker "$node" && eventually 20 has_edges_up "$node" 2
 }
+
+# has_said NAME PATTERN: a line on the standard error of this background command matches.
+has_said() { grep -E -- "$2" "$MESH_DIR/run/$1.err" || { tail -n 20 "$MESH_DIR/run/$1.err" && return 1; }; }

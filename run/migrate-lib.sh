@@ -19,9 +19,6 @@ spawn() {
     disown
 }
 
-# has_said NAME PATTERN: a line on the standard error of this background command matches.
-has_said() { grep -E -- "$2" "$MESH_DIR/run/$1.err" || { tail -n 20 "$MESH_DIR/run/$1.err" && return 1; }; }
-
 # start_nats NAME PORT CONFIGURATION [SETTINGS_OF_JETSTREAM]: starts a nats-server on loopback. Its store is MESH_DIR/NAME.
 start_nats() {
     local config=$MESH_DIR/run/$1.conf

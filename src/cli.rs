@@ -68,6 +68,7 @@ mod sessions;
 mod sites;
 mod socket;
 mod spare;
+mod spreadsheet;
 mod start;
 mod state_dir;
 mod status;
@@ -174,8 +175,8 @@ enum Command {
     /// Moves the streams, buckets and consumers of a NATS account into your tenant.
     #[command(after_help = migrate::EXAMPLES)]
     Migrate(stream::Remote<migrate::Args>),
-    /// Offers a NATS port without TLS, for programs that cannot use a certificate.
-    Proxy(proxy::Args),
+    /// Offers ports of MQTT or NATS to devices and programs that cannot use a certificate.
+    Proxy(Box<proxy::Args>),
     /// Shows and changes the rules of your tenant, if you are its administrator.
     Tenant(tenant::Args),
     /// Shows the identity that the broker derives from this certificate.
@@ -270,7 +271,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Object(args) => object::run(args),
         Command::Forward(args) => forward::run(args),
         Command::Migrate(args) => migrate::run(args),
-        Command::Proxy(args) => proxy::run(args),
+        Command::Proxy(args) => proxy::run(*args),
         Command::Tenant(args) => tenant::run(args),
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),

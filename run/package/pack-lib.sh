@@ -13,7 +13,7 @@ manual_files() {
 debian_files() {
     local share=$3/usr/share file
     install -D "$2" "$3/usr/bin/glocal"
-    install -D -m 644 -t "$3/lib/systemd/system" run/package/glocal{,-forward@}.service run/package/{renew,backup}/*
+    install -D -m 644 -t "$3/lib/systemd/system" run/package/glocal{,-forward@,-proxy@}.service run/package/{renew,backup}/*
     install -D -m 644 -t "$share/glocal/monitoring" run/package/monitoring/*
     install -D -m 644 -t "$share/glocal" run/package/{compose,kubernetes}.yaml
     manual_files | while read -r file; do install -D -m 644 "$file" "$share/doc/glocal/$file"; done

@@ -1,14 +1,17 @@
 //! `glocal enrol`: gives each device of a list a folder with its key and certificate, and renews these in a later run.
 //!
 //! The whole list and all folders are checked before the first call. New devices use a token that lets each use choose its name, so
-//! the controller's records and limits are those of any token. Its secret never leaves this process. A renewal needs only the folder.
+//! the controller's records and limits are those of any token. Its secret never leaves this process. A renewal needs only the folder, or such a
+//! token if the key stays in the device.
 
 mod folder;
+mod forms;
 mod list;
 mod report;
+mod requests;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -18,11 +21,14 @@ use glocal_client::dial::Proxy;
 use glocal_core::limits::NAME_LIST_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::{ClientInfo, NewToken};
-use glocal_enroll::{Applicant, EnrollError, Renewal, Token, new_key, renew, renew_if_needed, with_proxy};
+use glocal_enroll::device::KeyKind;
+use glocal_enroll::{Applicant, EnrollError, Renewal, Token, renew, renew_if_needed, with_proxy};
 use glocal_fabric::diff::some;
 use glocal_fabric::plan::{label_name, tenant_name};
 
 use self::folder::Folder;
+pub(crate) use self::folder::{device_options, is_marked_as_device, mark_as_device};
+use self::forms::{Form, Forms};
 use self::report::{Outcome, Report};
 use super::control::{WaitArgs, tenant_id};
 use super::output::complain;
@@ -38,10 +44,12 @@ Examples:
   glocal enrol acme/plant inventory.csv --column 'Serial no' --out devices
   glocal enrol acme/plant meters.csv --out devices --force              renews all now
   glocal enrol acme/plant meters.csv --out devices --replace meter-7    a stolen or replaced device
+  glocal enrol acme/plant plcs.csv --out devices --csr requests         devices that make their own keys
+  glocal enrol acme/plant plcs.csv --out devices --key-type rsa --form pkcs12
 
 Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again to enrol new names, and to renew
 the certificates that have passed two thirds of their life. A renewal changes agent.pem, and after a rekey also
-root.pem; copy them to the device.
+root.pem; copy them to the device. Each device keeps its kind of key and its forms.
 On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.
 
 Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or a faulty list.";
@@ -72,6 +80,18 @@ pub(crate) struct Args {
     /// Validity of new devices' certificates and of their renewals, up to the plan's leaf_days_max; leaf_days by default.
     #[arg(long, value_name = "DAYS", value_parser = units::long_life)]
     days: Option<u32>,
+    /// Certificate requests of devices that make their own keys: a directory with NAME.csr for each, or the file of the only one.
+    #[arg(long, value_name = "PATH", conflicts_with = "key_type")]
+    csr: Option<PathBuf>,
+    /// Kind of new keys; ec by default. 'ec' is ECDSA with P-256, and 'rsa' has 2048 bits.
+    #[arg(long, value_name = "KIND", value_enum, ignore_case = true)]
+    key_type: Option<KeyType>,
+    /// Also writes the files in this form; repeat for more.
+    #[arg(long, value_name = "FORM", value_enum, value_delimiter = ',', ignore_case = true)]
+    form: Vec<Form>,
+    /// File with the password of PKCS #12 files. By default, each folder gets a random one, in pkcs12.password.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
@@ -88,56 +108,110 @@ pub(crate) struct Args {
     actor: ActorArgs,
 }
 
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum KeyType {
+    Ec,
+    #[value(alias = "rsa-2048")]
+    Rsa,
+    #[value(name = "rsa-3072")]
+    Rsa3072,
+    #[value(name = "rsa-4096")]
+    Rsa4096,
+}
+
+impl Args {
+    fn key_kind(&self) -> Option<KeyKind> {
+        Some(match self.key_type? {
+            KeyType::Ec => KeyKind::Ec,
+            KeyType::Rsa => KeyKind::Rsa2048,
+            KeyType::Rsa3072 => KeyKind::Rsa3072,
+            KeyType::Rsa4096 => KeyKind::Rsa4096,
+        })
+    }
+}
+
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    // Only new devices need the rights of the operator or an administrator (the *actor*).
+    // Only devices without a key in their folders need the rights of the operator or an administrator (the *actor*).
     let actor = args.actor.actor();
     let (tenant, region) = place(&args.place, actor.as_ref().ok())?;
-    let names = read_names(args, &format!("{tenant}/{region}/"))?;
-    if let Some(unknown) = args.replace.iter().find(|name| !names.contains(name)) {
-        return Err(usage(format!("--replace: '{unknown}' is not in the list"), "nothing was changed; check the name"));
-    }
-    folder::warn_of_unlisted(&args.out, &format!("{tenant}/{region}/"), &names);
-    let folders = names.into_iter().map(|name| Folder::open(&args.out, &tenant, &region, name));
-    let mut folders = folders
-        .collect::<anyhow::Result<Vec<_>>>()
-        .hint("nobody was enrolled; move the folder away, or choose another --out")?;
+    let mut folders = open_folders(args, &tenant, &region)?;
     replace(args, &tenant, &region, &mut folders)?;
     let mut report = Report::new(folders.len(), args.json);
     // The holder of a folder can renew it without the right to list the clients.
     let clients = actor.as_ref().ok().and_then(|actor| clients::list(actor, Some(tenant.as_str())).ok());
     let folders = usable(&folders, &clients.unwrap_or_default(), &mut report)?;
     let (known, new): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
-    if args.days.is_some() && !known.is_empty() {
-        let advice = "for another life, give a device a new key with --replace";
-        complain("note", &format!("--days applies only to new devices, and {} keep theirs; {advice}", known.len()));
-    }
+    note_what_stays(args, &known);
     if args.dry_run {
         return report.preview(&folders, args.force);
     }
 
     let proxy = actor.as_ref().ok().and_then(proxy_of);
+    let roots = || known.iter().map(|folder| folder.options().root_certificates().ok());
+    let roots_before: Vec<_> = roots().collect();
     let mut work = || {
-        block_on(renew_all(&known, args.force, proxy.as_ref(), &mut report))?;
-        if new.is_empty() {
+        let keyless = block_on(renew_all(&known, args.force, proxy.as_ref(), &mut report))?;
+        if new.is_empty() && keyless.is_empty() {
             return Ok(());
         }
         let actor = args.actor.actor()?;
         folder::prepare(&args.out)?;
         warn_of_known(&actor, &tenant, &new)?;
-        for batch in new.chunks(DEVICES_PER_TOKEN) {
+        for batch in [keyless, new.clone()].concat().chunks(DEVICES_PER_TOKEN) {
             let agent = format!("{tenant}/{region}/*");
             let uses = u32::try_from(batch.len())?;
             let request = NewToken { agent, uses, ttl_s: TOKEN_SECONDS, days: args.days, chosen_names: true };
-            enrol_batch(&actor, request, batch, &mut report)?;
+            enrol_batch(&actor, request, batch, args.key_kind(), &mut report)?;
         }
         Ok(())
     };
     let result = work();
+    if !roots().eq(roots_before) {
+        complain("warning", "the fabric's root has changed: copy root.pem to each device, too");
+    }
     if let Some(clients) = actor.ok().and_then(|actor| clients::list(&actor, Some(tenant.as_str())).ok()) {
         warn_of_rules(&folders, &clients);
     }
     report.finish(result)
+}
+
+/// Reads and checks the list, the folders and the requests.
+fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Result<Vec<Folder>> {
+    let wrong = |error: anyhow::Error| {
+        usage(format!("{error:#}"), "nobody was enrolled; correct this, and run the command again")
+    };
+    let forms = Forms::new(&args.form, args.password_file.as_deref()).map_err(wrong)?;
+    if args.csr.is_some() && forms.need_key() {
+        return Err(usage("PKCS #12 needs the key, which stays in a device with --csr", "use --form der, or no form"));
+    }
+    let prefix = format!("{tenant}/{region}/");
+    let names = read_names(&args.list, args.column.as_deref(), Some(&prefix))?;
+    if let Some(unknown) = args.replace.iter().find(|name| !names.contains(name)) {
+        return Err(usage(format!("--replace: '{unknown}' is not in the list"), "nothing was changed; check the name"));
+    }
+    folder::warn_of_unlisted(&args.out, &prefix, &names);
+    let folders = names.into_iter().map(|name| Folder::open(&args.out, tenant, region, name, &forms));
+    let mut folders = folders
+        .collect::<anyhow::Result<Vec<_>>>()
+        .hint("nobody was enrolled; move the folder away, or choose another --out")?;
+    requests::assign(args.csr.as_deref(), &mut folders, &args.replace).map_err(wrong)?;
+    Ok(folders)
+}
+
+/// Says which flags do not apply to the devices that have a certificate.
+fn note_what_stays(args: &Args, known: &[&Folder]) {
+    if args.days.is_some() && !known.is_empty() {
+        let advice = "for another life, give a device a new key with --replace";
+        complain("note", &format!("--days applies only to new devices, and {} keep theirs; {advice}", known.len()));
+    }
+    let others = known.iter().filter(|folder| args.key_type.is_some() && folder.key_kind() != args.key_kind()).count();
+    if others > 0 {
+        complain(
+            "note",
+            &format!("--key-type applies only to new devices, and {others} keep theirs; --replace makes a new key"),
+        );
+    }
 }
 
 /// Revokes the names of `--replace`, and deletes their folders. They then count as new devices.
@@ -171,14 +245,16 @@ fn place(text: &str, actor: Option<&Actor>) -> anyhow::Result<(TenantId, Label)>
     Ok((tenant, region))
 }
 
-fn read_names(args: &Args, prefix: &str) -> anyhow::Result<Vec<Label>> {
-    let file = args.list.display();
-    let bytes = glocal_fabric::files::read_existing(&args.list, NAME_LIST_BYTES_MAX);
+/// Reads a list of devices. A name may begin with `prefix`.
+pub(crate) fn read_names(list: &Path, column: Option<&str>, prefix: Option<&str>) -> anyhow::Result<Vec<Label>> {
+    let file = list.display();
+    let bytes = glocal_fabric::files::read_existing(list, NAME_LIST_BYTES_MAX);
     let bytes = bytes.with_context(|| format!("cannot read '{file}'"))?;
     let decoded = glocal_core::text::decode(&bytes);
     let text = decoded.map_err(|error| usage(format!("{file}: {error}"), "save the list as text or as CSV"))?.text;
-    list::names(&text, args.column.as_deref(), prefix).map_err(|mistake| {
-        usage(format!("{file}:{}: {}", mistake.line, mistake.text), format!("nobody was enrolled; {}", mistake.advice))
+    let outcome = if prefix.is_some() { "nobody was enrolled" } else { "nothing was changed" };
+    list::names(&text, column, prefix).map_err(|mistake| {
+        usage(format!("{file}:{}: {}", mistake.line, mistake.text), format!("{outcome}; {}", mistake.advice))
     })
 }
 
@@ -229,7 +305,15 @@ fn warn_of_known(actor: &Actor, tenant: &TenantId, new: &[&Folder]) -> anyhow::R
     Ok(())
 }
 
-async fn renew_all(folders: &[&Folder], force: bool, proxy: Option<&Proxy>, report: &mut Report) -> anyhow::Result<()> {
+/// Renews the devices whose keys are in their folders. Returns those of the others that need a renewal.
+async fn renew_all<'f>(
+    folders: &[&'f Folder],
+    force: bool,
+    proxy: Option<&Proxy>,
+    report: &mut Report,
+) -> anyhow::Result<Vec<&'f Folder>> {
+    let (with_key, keyless): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.request().is_none());
+    let (due, young) = requests::by_need(&keyless, force, proxy).await;
     let renew_one = async |folder: &Folder| {
         let options = with_proxy(folder.options(), proxy);
         let attempt = || async {
@@ -241,35 +325,54 @@ async fn renew_all(folders: &[&Folder], force: bool, proxy: Option<&Proxy>, repo
         };
         when_ready(attempt).await
     };
-    let roots = || folders.iter().map(|folder| folder.options().root_certificates().ok());
-    let before: Vec<_> = roots().collect();
-    each(folders, renew_one, report).await?;
-    if !roots().eq(before) {
-        complain("warning", "the fabric's root has changed: copy root.pem to each device, too");
-    }
-    Ok(())
+    each(&with_key, renew_one, report).await?;
+    let keep = async |folder: &Folder| folder.chain().cloned().map(Outcome::NotDue).context("it has no certificate");
+    each(&young, keep, report).await?;
+    Ok(due)
 }
 
-fn enrol_batch(actor: &Actor, request: NewToken, batch: &[&Folder], report: &mut Report) -> anyhow::Result<()> {
+/// Enrols new devices, and renews those with a request.
+fn enrol_batch(
+    actor: &Actor,
+    request: NewToken,
+    batch: &[&Folder],
+    key_kind: Option<KeyKind>,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let created = token::create_for_agent(actor, request)?;
     let secret: Token = created.token.parse()?;
     let proxy = proxy_of(actor);
     let result = block_on(async {
         let applicant = when_ready(|| Applicant::through(secret.clone(), proxy.as_ref())).await?;
-        let root = applicant.root_pem();
-        let enrol_one = async |folder: &Folder| {
-            let key = new_key()?;
-            let chain = when_ready(|| applicant.enrol_as(folder.name(), &key)).await?;
-            folder.store(&root, &key, &chain)?;
-            Ok(Outcome::Enrolled(chain))
-        };
-        each(batch, enrol_one, report).await
+        each(batch, async |folder| certify(&applicant, folder, key_kind).await, report).await
     });
-    if result.is_err() || report.has_failures() {
+    if result.is_err() || report.has_failures() || batch.iter().any(|folder| folder.chain().is_some()) {
         // A token that stays open does no harm, because nobody has its secret.
         let _ = token::end(actor, &created.info.id);
     }
     result
+}
+
+async fn certify(applicant: &Applicant, folder: &Folder, key_kind: Option<KeyKind>) -> anyhow::Result<Outcome> {
+    let (name, root) = (folder.name(), applicant.root_pem());
+    match (folder.request(), folder.chain()) {
+        (Some(request), Some(old)) => {
+            let chain = when_ready(|| applicant.renew_request(name, request, old)).await?;
+            folder.store_renewal(&root, &chain)?;
+            Ok(Outcome::Renewed(chain))
+        }
+        (Some(request), None) => {
+            let chain = when_ready(|| applicant.enrol_request(name, request)).await?;
+            folder.store(&root, None, &chain)?;
+            Ok(Outcome::Enrolled(chain))
+        }
+        (None, _) => {
+            let key = key_kind.or(folder.key_kind()).unwrap_or_default().generate()?;
+            let chain = when_ready(|| applicant.enrol_as(name, &key)).await?;
+            folder.store(&root, Some(&key), &chain)?;
+            Ok(Outcome::Enrolled(chain))
+        }
+    }
 }
 
 /// Does the work for each folder. Stops after a failure that all further ones would have, too.
@@ -284,6 +387,9 @@ async fn each(
         for (folder, result) in group.iter().zip(results) {
             match result {
                 Err(error) if !is_of_one_device(&error) => obstacle = Some(error),
+                Ok(outcome @ (Outcome::Renewed(_) | Outcome::NotDue(_))) => {
+                    report.add(folder, folder.write_forms().map(|()| outcome))?;
+                }
                 result => report.add(folder, result)?,
             }
         }

@@ -11,7 +11,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         "Commands for requests and stored data",
         &["request", "reply", "stream", "kv", "object", "forward", "seal", "open"],
     ),
-    ("Commands for a move from NATS", &["migrate", "proxy"]),
+    ("Commands for a move from NATS or Mosquitto", &["migrate", "proxy"]),
     ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant", "enrol", "clients"]),
     ("Commands for operators", &["fabric", "revoke", "backup", "restore", "run", "check", "reload", "pki"]),
     (

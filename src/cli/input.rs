@@ -35,6 +35,15 @@ pub(crate) fn read_password(file: &Path) -> anyhow::Result<String> {
     }
 }
 
+/// Makes a password of 100 bits. It has no letters that look alike, and begins with one, so that a spreadsheet keeps it as text.
+pub(crate) fn new_password() -> anyhow::Result<String> {
+    const SIGNS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+    let mut random = [0; 20];
+    aws_lc_rs::rand::fill(&mut random).ok().context("the system has no random bytes")?;
+    let signs = random.iter().filter_map(|byte| SIGNS.get(usize::from(*byte) % SIGNS.len()));
+    Ok(b"g".iter().chain(signs).copied().map(char::from).collect())
+}
+
 /// Returns true if a person can be asked.
 pub(crate) fn is_interactive() -> bool {
     stdin().is_terminal() && stderr_is_terminal()

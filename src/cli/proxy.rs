@@ -1,18 +1,21 @@
-//! `glocal proxy`: a NATS port without TLS, for programs that cannot use a certificate.
+//! `glocal proxy`: ports for programs that cannot use a certificate. This file has the one for NATS, and [`mqtt`] has those for devices.
 //!
-//! Each client gets a session of its own at a broker, and the proxy passes its bytes on unchanged. When that session ends, so does
+//! Each NATS client gets a session of its own at a broker, and the proxy passes its bytes on unchanged. When that session ends, so does
 //! the client's connection. NATS clients then connect again and renew their subscriptions, and the proxy dials any broker that
 //! answers, with the certificate as it is by then.
 
 mod greeting;
+mod listening;
+mod login;
+mod mqtt;
+mod passwords;
 mod relay;
 
 use std::collections::VecDeque;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use glocal_client::{ConnectError, ConnectOptions};
@@ -21,6 +24,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
+use self::listening::{ACCEPT_PAUSE, address, tell_ready};
 use self::relay::Relay;
 use super::connect::ConnectArgs;
 use super::failure::new_path;
@@ -34,45 +38,53 @@ Examples:
   glocal proxy                                     nats://127.0.0.1:4222, as the current context
   glocal proxy --listen 4223 --context billing
   glocal proxy --listen 172.17.0.1:4222 --password-file proxy.password     for containers
+  glocal proxy --mqtt 1883 --logins logins --devices devices               MQTT devices with passwords
+  glocal proxy --mqtt-tls 0.0.0.0:8884 --tls-cert proxy.pem --tls-key proxy.key --logins logins --devices devices
+  glocal proxy --mqtt-ws 9001 --origin http://localhost:3000 --logins logins --devices devices
 
-Whoever reaches the port acts as this client: on loopback, every user of this machine. Any other
+NATS: whoever reaches the port acts as this client: on loopback, every user of this machine. Any other
 address needs a password, which clients send as their password with any user, or as their token.
-Nothing between a client and the proxy is encrypted.";
+Nothing between a client and the proxy is encrypted.
 
-/// Pause after a failed accept, which is mostly a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+MQTT: each login acts as the client in the folder of its name, and the proxy renews these certificates.
+It then opens no port for NATS. The package has a service: systemctl enable --now glocal-proxy@NAME";
 
 /// Arguments of `glocal proxy`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
-    /// IP address and port for clients, or only a port on 127.0.0.1.
+    #[command(subcommand)]
+    command: Option<login::Command>,
+    /// IP address and port for NATS clients, or only a port on 127.0.0.1.
     #[arg(short, long, value_name = "ADDRESS", default_value = "127.0.0.1:4222", value_parser = address)]
     listen: SocketAddr,
-    /// File with the password that clients must send.
+    /// File with the password that NATS clients must send.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Writes the URL for clients into this file, once they can connect.
+    /// Writes the URL of each port into this file, once clients can connect.
     #[arg(long, value_name = "PATH", value_parser = new_path)]
     ready_file: Option<PathBuf>,
     /// Prints JSON.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    mqtt: mqtt::Args,
+    #[command(flatten)]
     connect: ConnectArgs,
-}
-
-fn address(text: &str) -> Result<SocketAddr, String> {
-    match text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
-        Ok(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
-        Err(_) => text
-            .parse()
-            .map_err(|_| "a port, or an IP address with a port such as 127.0.0.1:4222, is needed".to_owned()),
-    }
 }
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    if let Some(command) = &args.command {
+        return login::run(command);
+    }
+    if args.mqtt.has_port() {
+        if !args.connect.flags().is_empty() {
+            let hint = "each login has its own certificate, and --broker HOST:PORT names the broker's MQTT port";
+            return Err(usage(format!("MQTT does not use{}", args.connect.flags()), hint));
+        }
+        return mqtt::run(&args.mqtt, args.ready_file.as_deref(), args.json);
+    }
     let password = args.password_file.as_deref().map(read_password).transpose()?;
     if password.is_none() && !args.listen.ip().to_canonical().is_loopback() {
         let problem = format!("other machines may reach {}, so it needs a password", args.listen);
@@ -125,8 +137,7 @@ fn announce(args: &Args, address: SocketAddr, agent: &str) -> anyhow::Result<()>
     complain("warning", &warning);
     let url = format!("nats://{address}");
     print(args.json, &json!({ "url": url, "agent": agent }), |out| out.line(&format!("listening on {url}")))?;
-    let Some(file) = &args.ready_file else { return Ok(()) };
-    std::fs::write(file, format!("{url}\n")).with_context(|| format!("cannot write '{}'", file.display()))
+    tell_ready(args.ready_file.as_deref(), &[url])
 }
 
 async fn accept(listener: TcpListener, relay: Arc<Relay>) {

@@ -53,6 +53,7 @@ mod error;
 mod establish;
 mod lookup;
 mod message;
+mod mqtt;
 mod nats;
 mod options;
 mod outbox;
@@ -81,6 +82,9 @@ pub use glocal_core::headers::{HeaderError, Headers};
 pub use glocal_core::jetstream::{ErrorKind, StatusLine};
 pub use glocal_core::name::Class;
 pub use message::{Message, Publish, Published};
+#[doc(hidden)]
+pub use mqtt::MqttLink;
+#[doc(hidden)]
 pub use nats::NatsSession;
 pub use options::{
     Address, AddressError, Buffering, ConnectOptions, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Identity, Overflow,

@@ -106,6 +106,8 @@ pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants:
     document.insert("fabric", value(fabric.as_str()));
     document.insert("operator", value("operator"));
     document.insert("resigner", value(broker.id.to_string()));
+    // Zigbee2MQTT retains its list of 150 devices in a message of more than the default.
+    document.insert("max_payload", value("2 MiB"));
     document.insert("mqtt", value(InlineTable::from_iter([("stored", true)])));
     append(&mut document, "region").insert("name", value(broker.id.region().as_str()));
     let node = append(&mut document, "node");

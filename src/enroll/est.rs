@@ -71,6 +71,14 @@ pub fn requested_key(body: &[u8]) -> Result<Vec<u8>, RequestError> {
     Ok(request.certification_request_info.subject_pki.raw.to_vec())
 }
 
+/// Splits the body of a renewal for another machine into its request, and the old certificate that follows in PEM form.
+#[must_use]
+pub fn split_renewal(body: &[u8]) -> Option<(&[u8], CertificateDer<'static>)> {
+    let text = str::from_utf8(body).ok()?;
+    let (request, certificate) = body.split_at(text.find("-----BEGIN CERTIFICATE-----")?);
+    Some((request, decode_base64(certificate)?.into()))
+}
+
 /// Returns a request for a key. It has no names, because the controller would ignore them.
 pub(crate) fn request(key: &rcgen::KeyPair) -> Result<String, rcgen::Error> {
     let mut params = rcgen::CertificateParams::default();
@@ -118,7 +126,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 }
 
 /// Decodes base64 with white space (RFC 8951). Also skips the first and the last line of PEM, which people send by mistake.
-fn decode_base64(body: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decode_base64(body: &[u8]) -> Option<Vec<u8>> {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"-----"));
     let text: Vec<u8> = lines.flatten().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     BASE64_STANDARD.decode(text).ok()

@@ -2,16 +2,15 @@
 
 use glocal_client::dial::Proxy;
 use glocal_client::{ConnectOptions, PemSource};
-use glocal_core::access::pem;
 use glocal_core::limits::TENANT_REQUEST_SECONDS_MAX;
 use glocal_core::name::Label;
 use hyper::Method;
-use rcgen::{KeyPair, PublicKeyData as _};
 use rustls_pki_types::CertificateDer;
 
 use crate::api::{self, Purpose};
 use crate::chain::to_pem;
 use crate::controller::decode;
+use crate::device::{KeyKind, Request};
 use crate::{Authorities, Chain, Controller, EnrollError, Token, est, roots_parameter, with_proxy};
 
 /// Makes a private key, and returns it as the text of a PEM file.
@@ -19,9 +18,7 @@ use crate::{Authorities, Chain, Controller, EnrollError, Token, est, roots_param
 /// # Errors
 /// [`EnrollError::Key`] if the system has no random bytes.
 pub fn new_key() -> Result<String, EnrollError> {
-    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
-        .map_err(|error| EnrollError::Key(error.to_string()))?
-        .serialize_pem())
+    KeyKind::Ec.generate()
 }
 
 /// A machine with a token that the controller knows. The token is not used yet.
@@ -130,22 +127,41 @@ impl Applicant {
     /// [`EnrollError`].
     #[doc(hidden)]
     pub async fn enrol_as(&self, name: &Label, key_pem: &str) -> Result<Chain, EnrollError> {
+        self.enrol_request(name, &Request::for_key(key_pem.as_bytes())?).await
+    }
+
+    /// Works as [`Self::enrol_as`] for a key that stays in its machine.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    #[doc(hidden)]
+    pub async fn enrol_request(&self, name: &Label, request: &Request) -> Result<Chain, EnrollError> {
         // An older controller would ignore a query, and give a random name. It refuses this path.
         let path = format!("{}/{name}?{}", est::path(&self.token.region, est::ENROL), roots_parameter(&self.roots));
-        certify(&self.controller, &path, key_pem.as_bytes()).await
+        send(&self.controller, &path, request, "").await
+    }
+
+    /// Renews the certificate of such a key. The token takes the place of the key's proof, and is not used up.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    #[doc(hidden)]
+    pub async fn renew_request(&self, name: &Label, request: &Request, old: &Chain) -> Result<Chain, EnrollError> {
+        let path = format!("{}/{name}?{}", est::path(&self.token.region, est::RENEW), roots_parameter(&self.roots));
+        send(&self.controller, &path, request, &old.leaf_to_pem()).await
     }
 }
 
 /// Sends a certificate request for a key, and returns the chain of the answer.
 pub(crate) async fn certify(controller: &Controller, path: &str, key_pem: &[u8]) -> Result<Chain, EnrollError> {
-    let unusable = |error: &dyn std::fmt::Display| EnrollError::Key(error.to_string());
-    let key = pem::private_key(key_pem).map_err(|error| unusable(&error))?;
-    let key = KeyPair::from_pem(&key).map_err(|error| unusable(&error))?;
-    let request = est::request(&key).map_err(|error| unusable(&error))?;
+    send(controller, path, &Request::for_key(key_pem)?, "").await
+}
 
-    let answer = controller.call(Method::POST, path, Some((est::REQUEST_TYPE, request.into_bytes()))).await?;
+/// `appendix` follows the request in the body.
+async fn send(controller: &Controller, path: &str, request: &Request, appendix: &str) -> Result<Chain, EnrollError> {
+    let body = format!("{}{appendix}", request.body).into_bytes();
+    let answer = controller.call(Method::POST, path, Some((est::REQUEST_TYPE, body))).await?;
     let chain = est::decode_certificates(&answer.body).and_then(Chain::new);
-    let own = glocal_pki::key_id(&key.subject_public_key_info());
-    let chain = chain.filter(|chain| chain.key() == Some(own));
+    let chain = chain.filter(|chain| chain.key() == Some(request.key));
     chain.ok_or_else(|| EnrollError::BadAnswer("it has no certificate for this key".to_owned()))
 }

@@ -25,6 +25,8 @@ pub mod api;
 mod authorities;
 mod chain;
 mod controller;
+#[doc(hidden)]
+pub mod device;
 mod error;
 #[doc(hidden)]
 pub mod est;

@@ -3,7 +3,9 @@
 //! - `parking` limits the MQTT sessions that stay in memory while their clients are disconnected.
 //! - `ending` tracks the clients whose certificates expire soon, for warnings.
 //! - `polling` limits how many connections busy-poll for input at once.
+//! - `relapses` finds the devices whose connections an error ends again and again.
 
 pub mod ending;
 pub mod parking;
 pub(crate) mod polling;
+pub mod relapses;

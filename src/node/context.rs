@@ -16,6 +16,7 @@ use crate::audit::Removals;
 use crate::clients::ending::{Ending, EndingCertificates};
 use crate::clients::parking::Parking;
 use crate::clients::polling::BusyPolls;
+use crate::clients::relapses::Relapses;
 use crate::config::Config;
 use crate::control_queue::ControlHandle;
 use crate::controller::brokers::Brokers;
@@ -98,6 +99,8 @@ pub struct ClientHandles {
     pub parking: Arc<Parking>,
     /// Clients that have lately connected with a certificate that ends soon.
     pub ending: Arc<Ending>,
+    /// Devices whose connections keep ending.
+    pub relapses: Arc<Relapses>,
     /// Busy polling of sessions.
     pub busy_polls: Arc<BusyPolls>,
 }

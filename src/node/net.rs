@@ -9,5 +9,6 @@ pub(crate) mod quic_driver;
 pub(crate) mod read_ahead;
 pub mod sockets;
 pub(crate) mod tunnel;
+pub mod websocket;
 
 pub use glocal_http::{HeadError, check_plain_head};

@@ -13,12 +13,14 @@ pub mod encode;
 mod error;
 mod fingerprint;
 pub mod headers;
+mod login;
 pub mod names;
 mod packet;
 mod properties;
 mod reader;
 
 pub use error::{Code, MqttError};
+pub use login::{Login, split_login};
 pub use packet::{Connect, Filters, Options, Packet, Publish, Qos, Step, Version};
 pub use properties::{Properties, PropertyWriter, id};
 

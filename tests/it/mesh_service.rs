@@ -52,6 +52,14 @@ async fn systemd_accepts_the_unit_of_a_forward() {
     check_unit(&directory.path().join("glocal-forward@orders.service"), &unit).await;
 }
 
+#[tokio::test]
+async fn systemd_accepts_the_unit_of_a_proxy() {
+    let directory = tempfile::tempdir().unwrap();
+    let unit = include_str!("../../run/package/glocal-proxy@.service");
+    let unit = unit.replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"));
+    check_unit(&directory.path().join("glocal-proxy@plant.service"), &unit).await;
+}
+
 async fn check_unit(file: &std::path::Path, unit: &str) {
     std::fs::write(file, unit).unwrap();
     for arguments in [["verify", "--man=no", "--recursive-errors=no"], ["security", "--offline=yes", "--threshold=15"]]

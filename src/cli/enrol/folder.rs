@@ -6,13 +6,22 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::limits::SECRET_FILE_BYTES_MAX;
 use glocal_core::name::{Label, TenantId};
+use glocal_core::text::hex;
 use glocal_enroll::Chain;
+use glocal_enroll::device::{KeyKind, Request};
 use glocal_fabric::diff::some;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 
+use super::forms::Forms;
 use crate::cli::join::keys::{CERTIFICATE, KEY, ROOT, agent_name, chain_in};
 use crate::cli::output::complain;
+
+/// File with the request of a device that makes its own key.
+const REQUEST: &str = "agent.csr";
+/// File with the id of a key that was no administrator's when the controller was last asked. With it, `glocal proxy` need not ask.
+const MARK: &str = ".device";
 
 pub(super) struct Folder {
     path: PathBuf,
@@ -23,6 +32,39 @@ pub(super) struct Folder {
     chain: Option<Chain>,
     /// Reason why a device cannot connect with these files.
     fault: Option<String>,
+    request: Option<Request>,
+    /// Kind of the key that it had at the start.
+    key_kind: Option<KeyKind>,
+    forms: Forms,
+}
+
+/// Returns the options with which the device in a folder connects.
+pub(crate) fn device_options(folder: &Path) -> ConnectOptions {
+    let file = |name| PemSource::File(folder.join(name));
+    ConnectOptions::new(Vec::new(), file(ROOT)).identity(file(CERTIFICATE), file(KEY))
+}
+
+fn mark_of(chain: &Chain) -> String {
+    chain.key().map(|key| hex(&key.0)).unwrap_or_default() + "\n"
+}
+
+/// Returns true if the certificate in a folder is known to be no administrator's.
+pub(crate) fn is_marked_as_device(folder: &Path, chain: &Chain) -> bool {
+    std::fs::read_to_string(folder.join(MARK)).is_ok_and(|mark| mark == mark_of(chain))
+}
+
+/// Notes that a certificate is no administrator's. `None` removes the note.
+pub(crate) fn mark_as_device(folder: &Path, chain: Option<&Chain>) -> std::io::Result<()> {
+    match chain {
+        Some(chain) => glocal_files::replace(&folder.join(MARK), mark_of(chain).as_bytes(), PUBLIC),
+        None => glocal_files::remove(&folder.join(MARK)),
+    }
+}
+
+pub(super) fn read_request(file: &Path) -> anyhow::Result<Request> {
+    let bytes = glocal_fabric::files::read_existing(file, SECRET_FILE_BYTES_MAX);
+    let request = bytes.map_err(anyhow::Error::new).and_then(|bytes| Ok(Request::parse(&bytes)?));
+    request.with_context(|| format!("cannot use '{}'", file.display()))
 }
 
 /// Makes the directory of the folders, and checks that it can be written.
@@ -50,7 +92,13 @@ pub(super) fn warn_of_unlisted(out: &Path, prefix: &str, names: &[Label]) {
 
 impl Folder {
     /// Reads the folder of a device. Refuses a folder with the certificate of another device.
-    pub(super) fn open(out: &Path, tenant: &TenantId, region: &Label, name: Label) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        out: &Path,
+        tenant: &TenantId,
+        region: &Label,
+        name: Label,
+        forms: &Forms,
+    ) -> anyhow::Result<Self> {
         let path = out.join(name.as_str());
         let agent = format!("{tenant}/{region}/{name}");
         let is_free = !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
@@ -60,11 +108,25 @@ impl Folder {
         if let Some(other) = chain.as_ref().map(agent_name).filter(|other| *other != agent) {
             anyhow::bail!("'{}' has the files of {other}, not of {agent}", path.display());
         }
-        let mut folder = Self { path, name, agent, chain, fault };
+        let key_kind = chain.as_ref().map(KeyKind::of);
+        let forms = forms.and_those_in(&path);
+        let mut folder = Self { path, name, agent, chain, fault, request: None, key_kind, forms };
         if folder.chain.is_some() {
-            folder.fault = folder.options().tls().err().map(|error| format!("{:#}", anyhow::Error::new(error)));
+            folder.fault = folder.read_key().err().map(|error| format!("{error:#}"));
         }
         Ok(folder)
+    }
+
+    /// Checks that the key or the request belongs to the certificate.
+    fn read_key(&mut self) -> anyhow::Result<()> {
+        let file = self.path.join(REQUEST);
+        if self.path.join(KEY).exists() || !file.exists() {
+            return Ok(self.options().tls().map(drop)?);
+        }
+        let request = self.request.insert(read_request(&file)?);
+        let is_own = self.chain.as_ref().and_then(Chain::key) == Some(request.key());
+        anyhow::ensure!(is_own, "'{}' does not belong to the certificate", file.display());
+        Ok(())
     }
 
     /// Makes this the folder of a new device. Unless `is_dry`, it deletes the old files.
@@ -96,22 +158,56 @@ impl Folder {
         self.chain.as_ref()
     }
 
-    /// Returns the options with which the device calls the controller.
-    pub(super) fn options(&self) -> ConnectOptions {
-        let file = |name| PemSource::File(self.path.join(name));
-        ConnectOptions::new(Vec::new(), file(ROOT)).identity(file(CERTIFICATE), file(KEY))
+    /// Returns the request of a device that makes its own key.
+    pub(super) const fn request(&self) -> Option<&Request> {
+        self.request.as_ref()
     }
 
-    /// Makes the folder. Fails if another run has made it meanwhile.
-    pub(super) fn store(&self, root: &str, key: &str, chain: &Chain) -> anyhow::Result<()> {
-        let store = || {
+    pub(super) fn set_request(&mut self, request: Request) {
+        self.request = Some(request);
+    }
+
+    pub(super) const fn key_kind(&self) -> Option<KeyKind> {
+        self.key_kind
+    }
+
+    pub(super) fn options(&self) -> ConnectOptions {
+        device_options(&self.path)
+    }
+
+    /// Makes the folder. `key` is `None` for a device with a request. Fails if another run has made the folder meanwhile.
+    pub(super) fn store(&self, root: &str, key: Option<&str>, chain: &Chain) -> anyhow::Result<()> {
+        let store = || -> anyhow::Result<()> {
             let parent = self.path.parent().unwrap_or(&self.path);
             let draft = tempfile::Builder::new().prefix(&format!(".{}-", self.name)).tempdir_in(parent)?;
-            glocal_files::create(&draft.path().join(KEY), key.as_bytes(), SECRET)?;
-            glocal_files::create(&draft.path().join(ROOT), root.as_bytes(), PUBLIC)?;
-            glocal_files::create(&draft.path().join(CERTIFICATE), chain.to_pem().as_bytes(), PUBLIC)?;
-            glocal_files::rename(draft.path(), &self.path)
+            let create = |name, text: &str, mode| glocal_files::create(&draft.path().join(name), text.as_bytes(), mode);
+            if let Some(key) = key {
+                create(KEY, key, SECRET)?;
+                // The controller gives no administrator's name to a list.
+                create(MARK, &mark_of(chain), PUBLIC)?;
+            } else if let Some(request) = &self.request {
+                create(REQUEST, &request.to_pem(), PUBLIC)?;
+            }
+            create(ROOT, root, PUBLIC)?;
+            create(CERTIFICATE, &chain.to_pem(), PUBLIC)?;
+            self.forms.write(draft.path(), &device_options(draft.path()))?;
+            Ok(glocal_files::rename(draft.path(), &self.path)?)
         };
         store().with_context(|| format!("cannot make '{}'", self.path.display()))
+    }
+
+    /// Stores the renewal of a device with a request.
+    pub(super) fn store_renewal(&self, root: &str, chain: &Chain) -> anyhow::Result<()> {
+        for (name, text) in [(ROOT, root), (CERTIFICATE, &chain.to_pem())] {
+            let file = self.path.join(name);
+            glocal_enroll::replace_file(&file, text.as_bytes())
+                .with_context(|| format!("cannot write '{}'", file.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Brings the files in DER and PKCS #12 up to date.
+    pub(super) fn write_forms(&self) -> anyhow::Result<()> {
+        self.forms.write(&self.path, &self.options())
     }
 }

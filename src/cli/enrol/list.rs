@@ -51,8 +51,8 @@ pub(super) struct Mistake {
     pub(super) advice: &'static str,
 }
 
-/// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and region.
-pub(super) fn names(text: &str, column: Option<&str>, prefix: &str) -> Result<Vec<Label>, Mistake> {
+/// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and region, or with any if there is none.
+pub(super) fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<Vec<Label>, Mistake> {
     let rows = rows::parse(text)?;
     let number = column.and_then(|column| column.trim().parse::<usize>().ok()?.checked_sub(1));
     let heading = column.filter(|_| number.is_none());
@@ -74,11 +74,14 @@ pub(super) fn names(text: &str, column: Option<&str>, prefix: &str) -> Result<Ve
     for row in &body {
         let cell = row.cell(index);
         if NO_NAMES.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
+            let prefix = prefix.unwrap_or("TENANT/REGION/");
             let text = format!("'{cell}' looks like a sum or a missing value; as a name, write it as {prefix}{cell}");
             return Err(row.mistake(text, CORRECT));
         }
         let is_unsure = header.is_none() && column.is_none() && names.is_empty();
-        let name = label_name(cell.strip_prefix(prefix).unwrap_or(cell));
+        let name = label_name(
+            prefix.map_or_else(|| cell.splitn(3, '/').nth(2), |prefix| cell.strip_prefix(prefix)).unwrap_or(cell),
+        );
         let name =
             name.map_err(|error| row.mistake(error.to_string(), if is_unsure { NAME_COLUMN } else { CORRECT }))?;
         // Folders on a USB stick ignore the case of their names.
@@ -197,7 +200,7 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8], column: Option<&str>) -> Result<String, Mistake> {
-        let names = names(&glocal_core::text::decode(bytes).unwrap().text, column, "acme/plant/")?;
+        let names = names(&glocal_core::text::decode(bytes).unwrap().text, column, Some("acme/plant/"))?;
         Ok(names.iter().map(Label::as_str).collect::<Vec<_>>().join(" "))
     }
 

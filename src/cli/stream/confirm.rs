@@ -31,9 +31,10 @@ pub(super) struct Args {
 
 /// Runs the command.
 pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
+    // The confirmation opens the streams anew, and they forget what the home has asked for.
+    let status = common.broker.socket().and_then(|path| socket::ask::<Status>(&path, &Request::Status(None)));
     let answer: Received<Confirmed> = ask(common.broker.clone(), Action::Confirm, tenant.as_ref())?;
     let names = answer.report.confirmed;
-    let status = common.broker.socket().and_then(|path| socket::ask::<Status>(&path, &Request::Status(None)));
     let is_confirmed =
         |stream: &&String| stream.split('/').next().is_some_and(|id| names.iter().any(|name| name == id));
     for stream in status.iter().flat_map(|status| &status.expected_streams).filter(is_confirmed) {

@@ -6,6 +6,7 @@ use glocal_enroll::api::Purpose;
 use glocal_enroll::{Chain, Secret};
 use glocal_fabric::diff::short;
 use glocal_fabric::pki::{self, PkiError, PublicKey};
+use rustls_pki_types::CertificateDer;
 
 use super::tokens::TokenState;
 use super::{Issuer, Refusal, key_id};
@@ -83,6 +84,25 @@ impl Issuer<'_> {
         self.admit(&name, issuer)?;
         self.note(&chain, false);
         Ok((used.name, chain))
+    }
+
+    /// Renews the certificate of a key that stays in its device. The sender has a token with which it could choose this name.
+    pub(crate) fn renew_for(
+        &self,
+        secret: &Secret,
+        name: &Label,
+        old: &CertificateDer<'static>,
+        key: &PublicKey,
+    ) -> Result<(Holder, Chain), Refusal> {
+        let record = self.record(secret)?;
+        self.require_open(&record, record.count()?)?;
+        let holder = self.chosen_holder(&record.terms, name)?;
+        let leaf = glocal_core::access::identity::leaf_name(old).map_err(Refusal::of_certificate)?;
+        let is_of_tenant = matches!(&holder, Holder::Agent(tenant, _) if *tenant == leaf.tenant);
+        if !is_of_tenant || leaf.node.is_some() || leaf.agent.as_ref() != Some(name) {
+            return Err(Refusal::Forbidden(format!("the certificate is not that of {holder}")));
+        }
+        self.renew(old, holder.place().region(), key)
     }
 
     fn first_use(

@@ -55,8 +55,10 @@ fn unknown_route() -> Refusal {
 /// Answers with whole chains, because `glocal join` of earlier releases saves the answer unchanged.
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
+    let renewed = operation.strip_prefix(est::RENEW).and_then(|rest| rest.strip_prefix('/'));
     let certificates = match (call.request.method().clone(), operation) {
         (Method::POST, _) if chosen.is_some() => enrol(call, Some(region), chosen).await?,
+        (Method::POST, _) if renewed.is_some() => renew_for(call, renewed.unwrap_or_default()).await?,
         (Method::GET, est::CA_CERTIFICATES) => {
             call.controller.decide_in(Queue::Strangers, move |issuer| issuer.authorities(&region)).await?
         }
@@ -157,9 +159,36 @@ async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     Ok(chain.certificates())
 }
 
+/// Renews the certificate of another machine, for the holder of a token with chosen names.
+async fn renew_for(mut call: Call, name: &str) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+    let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
+    let secret = call.secret()?;
+    let name = label_name(name).map_err(|error| Refusal::Invalid(error.to_string()))?;
+    let lacks_old = || Refusal::Invalid("the old certificate must follow the request, in PEM form".to_owned());
+    let (request, old) = est::split_renewal(&body).ok_or_else(lacks_old)?;
+    let key = key_of(request)?;
+    call.controller.require_settled()?;
+    let roots = call.parameter("roots").map(str::to_owned);
+    let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
+    let (owner, key) = call.controller.decide_in(Queue::Strangers, screen).await?;
+    let renewed = call.controller.decide_in(Queue::Enrolments(owner), move |issuer| {
+        let (holder, chain) = issuer.renew_for(&secret, &name, &old, &key)?;
+        issuer.note_follower(chain.leaf(), roots.as_deref());
+        Ok((holder, chain))
+    });
+    let (holder, chain) = renewed.await?;
+    call.controller.context.controller.enrolment.renewed.add(1);
+    let remote = call.peer.remote;
+    tracing::info!(parent: None, %remote, token = secret.id(), "renewed {holder} until {}", chain.name().not_after);
+    Ok(chain.certificates())
+}
+
 /// Reads the whole body. An answer before that could be lost when the connection is reset.
 async fn requested_key(call: &mut Call) -> Result<PublicKey, Refusal> {
-    let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
-    let key = est::requested_key(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
+    key_of(&call.body(ENROLL_REQUEST_BYTES_MAX).await?)
+}
+
+fn key_of(request: &[u8]) -> Result<PublicKey, Refusal> {
+    let key = est::requested_key(request).map_err(|error| Refusal::Invalid(error.to_string()))?;
     PublicKey::from_der(&key).map_err(|_| Refusal::Invalid(est::RequestError::KeyKind.to_string()))
 }

@@ -91,3 +91,10 @@ pub const MQTT_HANDSHAKE_MS_MAX: u64 = 60_000;
 pub const MQTT_RECORD_BYTES_MAX: usize = 4 * 1024;
 /// Smallest size of records that a device can ask for, in bytes. It is the least of RFC 6066, and bounds the work for each byte.
 pub const MQTT_RECORD_BYTES_MIN: usize = 512;
+
+/// Number of connections that an error must end in a row before `glocal status` names the client.
+pub const RELAPSES_MIN: u32 = 3;
+/// Longest time between two such ends, in milliseconds. Common clients wait at most two minutes before they connect again.
+pub const RELAPSE_MS_MAX: u64 = 300_000;
+/// Maximum number of clients of one tenant whose ends a broker counts.
+pub const RELAPSING_CLIENTS_MAX: usize = 256;

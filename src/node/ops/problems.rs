@@ -52,6 +52,7 @@ pub fn lines(status: &Status) -> Vec<Problem> {
     found.warn(Kind::Bundle, &status.awaits_restart);
     found.warn(Kind::System, &status.system_advice);
     found.warn(Kind::Clients, status.device_advice.iter().take(LINES_SHOWN));
+    found.warn(Kind::Clients, status.failing_devices.iter().take(LINES_SHOWN));
     let ending = status.ending_certificates.iter().take(LINES_SHOWN);
     found.warn(Kind::Clients, ending.map(|one| format!("certificates of {} end soon: {}", one.tenant, one.text())));
     // A refused file that is tried again is in both lists.

@@ -238,7 +238,7 @@ impl<S: Transport> Device<S> {
         end: &End<MqttEnd>,
         presence: Presence,
     ) -> (impl Future<Output = ()> + Send + use<S>, Box<Remainder>) {
-        let Self { session, listed, .. } = self;
+        let Self { session, listed, began, .. } = self;
         let last = match end {
             End::Protocol(end) if !end.is_fault() => {
                 let mut last = BytesMut::new();
@@ -251,6 +251,9 @@ impl<S: Transport> Device<S> {
 
         let Session { mut pump, machine, effects, chain, remote, context, .. } = *session;
         let clock = context.clock;
+        if let End::Protocol(end) = end {
+            context.clients.relapses.note(machine.principal(), end, began, clock.now());
+        }
         if listed.is_some() {
             let event = Advisory::Disconnect { reason: end.to_string() };
             context.advisor.report(machine.principal(), machine.id(), &event, clock.now());

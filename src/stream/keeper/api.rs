@@ -1,6 +1,6 @@
 //! Dispatches the requests of the JetStream API by their subjects, and makes the checks that all of them share.
 
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::{PAGE_REQUEST, RETAIN_REQUEST};
 use glocal_core::site::COPY_PREFIX;
 use serde::Deserialize;
@@ -26,6 +26,10 @@ pub(super) struct Query {
     /// Asks for the places at which the stream went on after a start or an import.
     pub(super) glocal_resumed: bool,
 }
+
+/// Answer to `nats stream backup` and `restore`.
+const NO_SNAPSHOTS: &str = "snapshots are not supported; a client uses 'glocal export' and 'import', and an operator \
+    'glocal stream export' and 'stream import'";
 
 impl Keeper {
     /// Answers a request. `request` is the subject after `$JS.API.`.
@@ -107,6 +111,8 @@ impl Keeper {
             ["STREAM", "SCHEDULES", name] => self.list_schedules(name, operation),
             ["STREAM", "MSG", "GET", name] => self.get_message(name, operation),
             ["STREAM", "MSG", "DELETE", name] => self.delete_message(name, operation).map(Progress::Done),
+            ["STREAM", "SNAPSHOT", _] => Err(ApiError::new(ErrorKind::BadRequest, NO_SNAPSHOTS).into()),
+            ["STREAM", "RESTORE", _] => Err(ApiError::new(ErrorKind::BadRequest, NO_SNAPSHOTS).into()),
             ["MIGRATE", action, name] => self.migrate(action, name, operation),
             ["CONSUMER", "CREATE", stream, ref rest @ ..]
             | ["CONSUMER", "DURABLE", "CREATE", stream, ref rest @ ..] => self.create_consumer(stream, rest, operation),

@@ -4,7 +4,7 @@ use glocal_core::limits::MQTT_FILTERS_MAX;
 
 use super::Limits;
 use super::error::MqttError;
-use super::packet::{Connect, Filters, Packet, Publish, Qos, Step, Version, kind};
+use super::packet::{Connect, Filters, Packet, Publish, Qos, Secret, Step, Version, kind};
 use super::properties::{Properties, id};
 use super::reader::Reader;
 
@@ -132,6 +132,7 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
         let payload = within_limit(body.binary()?, limits)?;
         will = Some(Publish { topic, qos, retain, is_duplicate: false, id: 0, properties, payload });
     }
+    let login = Secret(body.0);
     // In MQTT 3.1, the packet may end before a user name or password that its flags announce.
     let is_cut = |body: &Reader<'_>| is_v31 && body.0.is_empty();
     if has_user && !is_cut(&body) {
@@ -141,7 +142,7 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
         body.binary()?;
     }
     body.end()?;
-    Ok(Connect { version, is_v31, is_bridge, is_clean, keep_alive, client_id, properties: own, will })
+    Ok(Connect { version, is_v31, is_bridge, is_clean, keep_alive, client_id, properties: own, will, login })
 }
 
 #[inline]

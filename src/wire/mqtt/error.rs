@@ -47,6 +47,7 @@ pub enum Code {
     ImplementationSpecific = 0x83,
     UnsupportedVersion = 0x84,
     ClientIdNotValid = 0x85,
+    BadUserNameOrPassword = 0x86,
     NotAuthorized = 0x87,
     ServerUnavailable = 0x88,
     ServerBusy = 0x89,
@@ -77,6 +78,7 @@ impl Code {
             Self::UnsupportedVersion => Some(1),
             Self::ClientIdNotValid => Some(2),
             Self::MalformedPacket | Self::ProtocolError | Self::PacketTooLarge => None,
+            Self::BadUserNameOrPassword => Some(4),
             Self::NotAuthorized | Self::TopicNameInvalid => Some(5),
             _ => Some(3),
         }

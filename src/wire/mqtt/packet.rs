@@ -132,6 +132,18 @@ pub struct Connect<'b> {
     pub properties: Properties<'b>,
     /// Will.
     pub will: Option<Publish<'b>>,
+    /// End of the packet, with user name and password.
+    pub(super) login: Secret<'b>,
+}
+
+/// Bytes that no log shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Secret<'b>(pub(super) &'b [u8]);
+
+impl std::fmt::Debug for Secret<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("..")
+    }
 }
 
 /// `PUBLISH`, or a will.

@@ -1,5 +1,5 @@
 // Loads root.pem, agent.pem and agent.key into Java's default key stores, and gets a URL with them.
-// usage: java Connect.java FOLDER URL
+// usage: java Connect.java FOLDER URL [EXTENSION]    with p12 or pfx, it loads these files of PKCS #12 instead
 
 import java.io.InputStream;
 import java.net.Proxy;
@@ -21,17 +21,23 @@ import javax.net.ssl.TrustManagerFactory;
 public class Connect {
     public static void main(String[] arguments) throws Exception {
         Path folder = Path.of(arguments[0]);
-        char[] password = "unused".toCharArray();
+        boolean isPkcs12 = arguments.length > 2;
+        char[] password = (isPkcs12 ? Files.readString(folder.resolve("pkcs12.password")).strip() : "unused").toCharArray();
 
         KeyStore own = emptyStore();
-        own.setKeyEntry("agent", key(folder.resolve("agent.key")), password, certificates(folder.resolve("agent.pem")));
+        KeyStore roots = emptyStore();
+        if (isPkcs12) {
+            own = KeyStore.getInstance(folder.resolve("agent." + arguments[2]).toFile(), password);
+            roots = KeyStore.getInstance(folder.resolve("root." + arguments[2]).toFile(), password);
+        } else {
+            Certificate[] chain = certificates(folder.resolve("agent.pem"));
+            own.setKeyEntry("agent", key(folder.resolve("agent.key"), chain[0].getPublicKey().getAlgorithm()), password, chain);
+            for (Certificate root : certificates(folder.resolve("root.pem"))) {
+                roots.setCertificateEntry("root-" + roots.size(), root);
+            }
+        }
         KeyManagerFactory keys = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
         keys.init(own, password);
-
-        KeyStore roots = emptyStore();
-        for (Certificate root : certificates(folder.resolve("root.pem"))) {
-            roots.setCertificateEntry("root-" + roots.size(), root);
-        }
         TrustManagerFactory trust = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
         trust.init(roots);
 
@@ -54,8 +60,8 @@ public class Connect {
         }
     }
 
-    private static PrivateKey key(Path file) throws Exception {
+    private static PrivateKey key(Path file, String algorithm) throws Exception {
         byte[] der = Base64.getMimeDecoder().decode(Files.readString(file).replaceAll("-----[A-Z ]+-----", ""));
-        return KeyFactory.getInstance("EC").generatePrivate(new PKCS8EncodedKeySpec(der));
+        return KeyFactory.getInstance(algorithm).generatePrivate(new PKCS8EncodedKeySpec(der));
     }
 }

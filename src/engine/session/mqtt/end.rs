@@ -1,6 +1,7 @@
 //! Reasons for ending an MQTT connection or refusing an operation, and their MQTT reason codes.
 
 use glocal_core::deny::Deny;
+use glocal_core::limits::MQTT_CONTROL_BYTES_MAX;
 use glocal_wire::mqtt::{Code, MqttError};
 
 /// Reason why the machine ends its connection.
@@ -27,6 +28,26 @@ impl MqttEnd {
     /// Returns true if the client broke the protocol.
     pub const fn is_fault(&self) -> bool {
         matches!(self, Self::Packet(_))
+    }
+
+    /// Returns the next step for an operator, if the same would happen to the client's next connection.
+    pub fn remedy(&self) -> Option<&'static str> {
+        match self {
+            Self::Packet(MqttError::TooLarge { max, .. }) if *max != MQTT_CONTROL_BYTES_MAX => {
+                Some("raise max_payload in the plan and restart the brokers, or let it send less")
+            }
+            Self::Packet(_) => Some("update its software, or try another version of MQTT"),
+            Self::TakenOver => Some("give each program with this certificate a client id of its own"),
+            Self::NotReading => Some("let it subscribe to less, or with QoS 0"),
+            Self::Refused(refusal) => match refusal.code {
+                Code::NotAuthorized => Some("change its topic or its will, or add a rule that allows it"),
+                Code::QuotaExceeded => Some("raise this limit, or let it send less"),
+                // These are states of the broker, which has its own warnings.
+                Code::ServerUnavailable | Code::ShuttingDown | Code::AdministrativeAction | Code::Unspecified => None,
+                _ => Some("change this setting of the device"),
+            },
+            Self::Disconnected => None,
+        }
     }
 
     pub(super) fn refused(code: Code, text: impl Into<String>) -> Self {

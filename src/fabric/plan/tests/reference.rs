@@ -19,7 +19,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["fabric", "name", REQUIRED, "Name of the fabric, in its root certificate and its bundle."],
         ["operator", "name", REQUIRED, "Organisation (`O=`) in the certificates of brokers."],
         ["superusers", "list of tenants", "`[]`", "Tenants whose clients may read and write for every tenant."],
-        ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message."],
+        ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message. `glocal init` writes 2 MiB."],
         ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients. `away_days` can raise the default."],
         ["leaf_days_max", NUMBER, "the value of `leaf_days`", "Longest validity that a token can give to [a device that cannot renew](DEVICE-CERTIFICATES.md#long-lives)."],
         ["bundle_days", NUMBER, "`30`", "Validity of the bundle. `away_days` can raise the default."],

@@ -98,6 +98,9 @@ pub struct Status {
     /// A line for each tenant whose devices at this site publish for a stream of the home, with the next step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub device_advice: Vec<String>,
+    /// A line for each device whose connections an error ends again and again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_devices: Vec<String>,
     /// The tenants with clients whose certificates end soon, the most urgent one first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ending_certificates: Vec<EndingCertificates>,

@@ -80,6 +80,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         outlook,
         system_advice: system_advice(context),
         device_advice: tenants.iter().filter_map(|tenant| device_advice(context, tenant)).collect(),
+        failing_devices: context.clients.relapses.lines(only, context.clock.now()),
         ending_certificates: context.ending_certificates(one.map(|tenant| tenant.key())),
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.clients.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),

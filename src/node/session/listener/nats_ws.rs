@@ -2,11 +2,7 @@
 //! messages.
 //!
 //! A browser presents its client certificate for every page that opens a WebSocket, including pages of other origins. A
-//! request with an origin is therefore refused unless the configuration lists this origin. Compression is not supported.
-
-mod frames;
-mod rules;
-mod upgrade;
+//! request with an origin is therefore refused unless the configuration lists this origin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +18,11 @@ use super::carrier::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
 use crate::net::handshakes::HandshakeSlot;
+use crate::net::websocket::{self, Frames, Service};
 use crate::os::random::rand_u64;
 use crate::session;
 
-use frames::Frames;
+const NATS: Service = Service { name: "NATS", subprotocols: &[] };
 
 /// Performs the TLS and WebSocket handshakes with one client, and runs its session.
 pub(super) async fn handshake(
@@ -39,7 +36,8 @@ pub(super) async fn handshake(
     let timeout = Duration::from_millis(NATS_TLS_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((mut stream, chain, principal)) = client else { return };
-    let upgrade = Box::pin(upgrade::accept(&mut stream, |origins| check_origin(&context, &principal, origins)));
+    let upgrade =
+        Box::pin(websocket::accept(&mut stream, NATS, |caller| check_origin(&context, &principal, caller.origins)));
     let Some(()) = completed(&context, &place, place.step(timeout, upgrade).await) else { return };
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let info = with_connect_urls(&context, info, &principal, Carrier::WebSocket);

@@ -1,4 +1,4 @@
-//! Finds problems for the operators' web page: stores of MQTT sessions that are short of room.
+//! Finds problems for the operators' web page: stores of MQTT sessions that are short of room, and devices that cannot stay connected.
 
 use super::{Attention, Inputs, Level, Problem};
 use crate::ops::page::tenants::name;
@@ -10,5 +10,9 @@ pub(super) fn find(inputs: &Inputs<'_>, attention: &mut Attention) {
             format!("The view Devices lists the clients that hold most. Next step: {}.", shortage.remedy(tenant));
         let command = inputs.command(&format!("sessions --sort backlog --tenant {tenant}"));
         Problem::new(Level::Warning, shortage.title(tenant), cause, command)
+    });
+    let context = inputs.context;
+    attention.add_first(context.clients.relapses.lines(None, context.clock.now()), |line| {
+        Problem::new(Level::Warning, "A device cannot stay connected", line, inputs.command("status"))
     });
 }

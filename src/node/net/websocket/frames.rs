@@ -50,7 +50,7 @@ impl Incoming {
 
 /// Server's end of a WebSocket after its handshake.
 #[derive(Debug)]
-pub(super) struct Frames<S> {
+pub struct Frames<S> {
     stream: S,
     /// Received part of the next header, or of a control frame's payload.
     head: BytesMut,
@@ -79,7 +79,8 @@ fn header_into(out: &mut BytesMut, opcode: OpCode, bytes: usize) {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
-    pub(super) fn new(stream: S) -> Self {
+    /// Takes a stream after its handshake.
+    pub fn new(stream: S) -> Self {
         Self {
             stream,
             head: BytesMut::new(),

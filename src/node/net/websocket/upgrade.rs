@@ -12,6 +12,24 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 /// Time for a refused client to read the answer. Closing with unread input would reset the connection.
 const LINGER: Duration = Duration::from_millis(250);
 
+/// Protocol that a port serves.
+#[derive(Clone, Copy, Debug)]
+pub struct Service {
+    /// Its name, for people.
+    pub name: &'static str,
+    /// Its subprotocols. The answer names the first one that the client offers, because browsers require that.
+    pub subprotocols: &'static [&'static str],
+}
+
+/// Headers of a request that tell where it comes from.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller<'r> {
+    /// Values of `Origin`.
+    pub origins: &'r [&'r [u8]],
+    /// Value of `Host`.
+    pub host: &'r [u8],
+}
+
 /// Reason for refusing a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum Refusal {
@@ -21,8 +39,8 @@ enum Refusal {
     TooLarge,
     #[error("a WebSocket is opened with GET")]
     Method,
-    #[error("this port serves NATS over WebSocket only: send 'Upgrade: websocket' and 'Connection: Upgrade'")]
-    NoUpgrade,
+    #[error("this port serves {0} over WebSocket only: send 'Upgrade: websocket' and 'Connection: Upgrade'")]
+    NoUpgrade(&'static str),
     #[error("the request needs one Sec-WebSocket-Version")]
     NoVersion,
     #[error("only version 13 of WebSocket is supported")]
@@ -42,7 +60,7 @@ impl Refusal {
             Self::Method => ("405 Method Not Allowed", "Allow: GET\r\nConnection: close"),
             Self::Version => ("426 Upgrade Required", "Upgrade: websocket\r\nConnection: Upgrade, close"),
             Self::TooLarge => ("431 Request Header Fields Too Large", "Connection: close"),
-            Self::Malformed | Self::NoUpgrade | Self::NoVersion | Self::Key | Self::Early => {
+            Self::Malformed | Self::NoUpgrade(_) | Self::NoVersion | Self::Key | Self::Early => {
                 ("400 Bad Request", "Connection: close")
             }
         };
@@ -63,13 +81,14 @@ impl Refusal {
     }
 }
 
-/// Reads a request and answers it. `admits` gets the values of its `Origin` headers.
+/// Reads a request and answers it. `admits` decides about its origin.
 ///
 /// # Errors
-/// The [`Refusal`] that was sent, or the error of the stream.
-pub(super) async fn accept(
+/// The refusal that was sent, or the error of the stream.
+pub async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    admits: impl Fn(&[&[u8]]) -> bool,
+    service: Service,
+    admits: impl Fn(Caller<'_>) -> bool,
 ) -> io::Result<()> {
     let mut bytes = Vec::new();
     let verdict = loop {
@@ -80,7 +99,7 @@ pub(super) async fn accept(
         }
         // A request in many small pieces must not be parsed again for each one.
         let is_due = known == 0 || has_end(bytes.get(known.saturating_sub(4)..).unwrap_or_default());
-        if is_due && let Some(verdict) = judge(&bytes, &admits).transpose() {
+        if is_due && let Some(verdict) = judge(&bytes, service, &admits).transpose() {
             break verdict;
         }
         if bytes.len() >= WEBSOCKET_REQUEST_BYTES_MAX {
@@ -103,7 +122,7 @@ fn has_end(bytes: &[u8]) -> bool {
 }
 
 /// Returns the answer that accepts a request, or `None` if the request is incomplete.
-fn judge(bytes: &[u8], admits: impl Fn(&[&[u8]]) -> bool) -> Result<Option<String>, Refusal> {
+fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) -> Result<Option<String>, Refusal> {
     let mut headers = [EMPTY_HEADER; WEBSOCKET_HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     let length = match request.parse(bytes) {
@@ -123,11 +142,10 @@ fn judge(bytes: &[u8], admits: impl Fn(&[&[u8]]) -> bool) -> Result<Option<Strin
     if request.method != Some("GET") {
         return Err(Refusal::Method);
     }
-    if request.version != Some(1) || values("host").len() != 1 {
-        return Err(Refusal::Malformed);
-    }
+    let hosts = values("host");
+    let (Some(1), &[host]) = (request.version, hosts.as_slice()) else { return Err(Refusal::Malformed) };
     if !lists("upgrade", b"websocket") || !lists("connection", b"upgrade") {
-        return Err(Refusal::NoUpgrade);
+        return Err(Refusal::NoUpgrade(service.name));
     }
     match values("sec-websocket-version")[..] {
         [b"13"] => {}
@@ -138,13 +156,15 @@ fn judge(bytes: &[u8], admits: impl Fn(&[&[u8]]) -> bool) -> Result<Option<Strin
         [key] if is_key(key) => derive_accept_key(key),
         _ => return Err(Refusal::Key),
     };
-    if !admits(&values("origin")) {
+    if !admits(Caller { origins: &values("origin"), host }) {
         return Err(Refusal::Origin);
     }
     if length < bytes.len() {
         return Err(Refusal::Early);
     }
-    let fields = "Connection: Upgrade\r\nUpgrade: websocket";
+    let chosen = service.subprotocols.iter().find(|name| lists("sec-websocket-protocol", name.as_bytes()));
+    let chosen = chosen.map(|name| format!("\r\nSec-WebSocket-Protocol: {name}")).unwrap_or_default();
+    let fields = format!("Connection: Upgrade\r\nUpgrade: websocket{chosen}");
     Ok(Some(format!("HTTP/1.1 101 Switching Protocols\r\n{fields}\r\nSec-WebSocket-Accept: {accept}\r\n\r\n")))
 }
 
@@ -166,7 +186,8 @@ mod tests {
     async fn answer(request: &str, piece: usize) -> String {
         let (mut server, client) = tokio::io::duplex(piece);
         let (mut reader, mut writer) = tokio::io::split(client);
-        let serve = async move { accept(&mut server, |origins| origins.is_empty()).await };
+        let service = Service { name: "MQTT", subprotocols: &["mqtt"] };
+        let serve = async move { accept(&mut server, service, |caller| caller.origins.is_empty()).await };
         let send = async {
             let _ = writer.write_all(request.as_bytes()).await;
             let _ = writer.shutdown().await;

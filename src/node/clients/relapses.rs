@@ -1,0 +1,108 @@
+//! Finds the devices whose connections an error ends again and again. Such a device reconnects at once, so it looks connected most of the
+//! time, and only the log would have the cause.
+
+use std::collections::BTreeMap;
+
+use glocal_core::access::identity::Principal;
+use glocal_core::limits::{RELAPSE_MS_MAX, RELAPSES_MIN, RELAPSING_CLIENTS_MAX};
+use glocal_core::name::TenantId;
+use glocal_core::text::printable;
+use glocal_core::time::Time;
+use glocal_engine::session::mqtt::MqttEnd;
+use parking_lot::Mutex;
+
+/// Number of clients of a tenant that a report names.
+const NAMED: usize = 3;
+/// Length of a cause in characters. It may have a client's topic.
+const CAUSE_CHARS: usize = 300;
+/// A device with a bad link also replaces its own connection, but not one that is younger than this, in milliseconds.
+const RIVALRY_MS: u64 = 10_000;
+
+/// The latest errors of each tenant's clients, by their names.
+#[derive(Debug, Default)]
+pub struct Relapses(Mutex<BTreeMap<TenantId, BTreeMap<String, Relapse>>>);
+
+#[derive(Debug)]
+struct Relapse {
+    /// The first of the errors. Later ones with the same remedy only count.
+    cause: String,
+    remedy: &'static str,
+    count: u32,
+    at: Time,
+}
+
+impl Relapse {
+    fn is_recent(&self, now: Time) -> bool {
+        now < self.at.plus_millis(RELAPSE_MS_MAX)
+    }
+}
+
+impl Relapses {
+    /// Notes the end of a connection that `began` at this time.
+    pub(crate) fn note(&self, principal: &Principal, end: &MqttEnd, began: Time, now: Time) {
+        let is_usual = *end == MqttEnd::TakenOver && now >= began.plus_millis(RIVALRY_MS);
+        let Some(remedy) = end.remedy().filter(|_| !is_usual) else { return };
+        let name = principal.named().map_or_else(|| principal.uid(), |(region, agent)| format!("{region}/{agent}"));
+        self.count(principal.tenant(), name, remedy, || end.to_string(), now);
+    }
+
+    fn count(&self, tenant: &TenantId, name: String, remedy: &'static str, cause: impl Fn() -> String, now: Time) {
+        let mut tenants = self.0.lock();
+        let clients = tenants.entry(tenant.clone()).or_default();
+        if let Some(known) = clients.get_mut(&name).filter(|known| known.remedy == remedy && known.is_recent(now)) {
+            known.count = known.count.saturating_add(1);
+            known.at = now;
+            return;
+        }
+        if clients.len() >= RELAPSING_CLIENTS_MAX {
+            clients.retain(|other, known| known.is_recent(now) && *other != name);
+        }
+        if clients.len() < RELAPSING_CLIENTS_MAX {
+            let cause = printable(cause().as_bytes()).chars().take(CAUSE_CHARS).collect();
+            clients.insert(name, Relapse { cause, remedy, count: 1, at: now });
+        }
+    }
+
+    /// Returns a line for each of the first clients of `one` tenant, or of every tenant.
+    pub(crate) fn lines(&self, one: Option<&TenantId>, now: Time) -> Vec<String> {
+        let mut tenants = self.0.lock();
+        tenants.retain(|_, clients| clients.values().any(|known| known.is_recent(now)));
+        let mut lines = Vec::new();
+        for (tenant, clients) in tenants.iter().filter(|(tenant, _)| one.is_none_or(|one| one == *tenant)) {
+            let mut shown = clients.iter().filter(|(_, known)| known.count >= RELAPSES_MIN && known.is_recent(now));
+            for (name, Relapse { cause, remedy, .. }) in shown.by_ref().take(NAMED) {
+                lines.push(format!("{tenant}/{name} loses its connection again and again: {cause}; {remedy}"));
+            }
+            if shown.next().is_some() {
+                lines.push(format!("further clients of {tenant} lose their connections; the log names them"));
+            }
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_series_is_shown_and_only_to_its_tenant() {
+        let relapses = Relapses::default();
+        let [acme, beta] = ["acme", "beta"].map(|id| TenantId::parse(id).unwrap());
+        let fail_at = |millis| {
+            relapses.count(&acme, "hq/a".to_owned(), "fix it", || "bad\n".to_owned(), Time::from_millis(millis))
+        };
+        let shown = |one, millis| relapses.lines(one, Time::from_millis(millis));
+        for millis in [0, 1, RELAPSE_MS_MAX + 1, RELAPSE_MS_MAX + 2] {
+            fail_at(millis);
+            assert!(shown(None, millis).is_empty());
+        }
+        fail_at(RELAPSE_MS_MAX + 3);
+        assert_eq!(
+            shown(Some(&acme), RELAPSE_MS_MAX + 3),
+            ["acme/hq/a loses its connection again and again: bad\\n; fix it"]
+        );
+        assert!(shown(Some(&beta), RELAPSE_MS_MAX + 3).is_empty());
+        assert!(shown(None, 2 * RELAPSE_MS_MAX + 3).is_empty());
+    }
+}
