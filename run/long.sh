@@ -53,6 +53,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
   devices    devices with passwords work through 'glocal proxy', also in Chromium and beside a flood; with 5,000 of them it keeps its bounds
              (run/tests/mqtt_proxy_test.sh). RSA, requests and PKCS #12 connect with OpenSSL and Java (run/tests/device_keys_test.sh; 5 min)
+  usage      the usage of twelve tenants is exact through kills, restores and wrong clocks, and a large month is listed in time
+             (run/tests/usage_test.sh). An export and an import of 300 MB survive kills (run/tests/export_test.sh --large; 10 min in all)
   sessions   beside a greedy name, stored MQTT sessions lose nothing and are not refused, through cuts, kills and restores
              (run/tests/mqtt_model_test.sh; as many seeds as fit 10 min). Its fixed cases pass, also with 10,000 sleeping devices (5 min)
   judge      devices get from a hub and a site what they get from two Mosquittos with a bridge, through slow links, cuts, restarts and
@@ -99,7 +101,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites forward mqtt devices sessions judge migrate
+PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites forward mqtt devices usage sessions judge migrate
     timing modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
@@ -302,6 +304,16 @@ part_devices() {
     run/tests/mqtt_proxy_test.sh || failed=1
     run/tests/mqtt_proxy_test.sh --bench 5000 || failed=1
     run/tests/device_keys_test.sh || failed=1
+    return "$failed"
+}
+
+part_usage() {
+    local -x MESH_BIN=$MESH_BIN
+    local failed=0
+    prepare python node jq faketime || return 1
+    run/tests/usage_test.sh || failed=1
+    run/tests/usage_test.sh --bench || failed=1
+    run/tests/export_test.sh --large || failed=1
     return "$failed"
 }
 

@@ -170,7 +170,7 @@ declare -A OPTIONS=(
     [enrolment_test]=--short [on_call_test]=--short
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub,revocations' [forward_test]=--short
-    [mqtt_model_test]=--short [routine_test]=--short [mqtt_proxy_test]=--short [device_keys_test]=--short
+    [mqtt_model_test]=--short [routine_test]=--short [mqtt_proxy_test]=--short [device_keys_test]=--short [usage_test]=--short
     [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
@@ -190,6 +190,7 @@ declare -A NEEDS=(
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto faketime'
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
+    [usage_test]='python node jq' [export_test]=jq
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.

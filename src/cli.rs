@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+mod archive;
 mod backup;
 #[cfg(feature = "bench")]
 mod bench;
@@ -81,6 +82,7 @@ mod top;
 mod topic;
 mod trace;
 mod units;
+mod usage_report;
 mod whoami;
 
 pub(crate) use failure::{WithHint, usage};
@@ -136,6 +138,8 @@ enum Command {
     Enrol(enrol::Args),
     /// Lists the enrolled clients, with the ends of their certificates.
     Clients(clients::Args),
+    /// Shows what each tenant has sent, got and stored, for a month or some days.
+    Usage(usage_report::Args),
     /// Revokes the certificates of a client or a broker.
     Revoke(revoke::Args),
     /// Saves the keys, the configuration and the streams of a running broker.
@@ -172,6 +176,12 @@ enum Command {
     Object(object::Args),
     /// Sends the messages of a stream to another organisation.
     Forward(forward::Args),
+    /// Writes your tenant's streams and buckets into files that other programs can read.
+    #[command(after_help = archive::EXPORT_EXAMPLES)]
+    Export(stream::Remote<archive::Args>),
+    /// Reads such files into your tenant.
+    #[command(after_help = archive::IMPORT_EXAMPLES)]
+    Import(stream::Remote<archive::Args>),
     /// Moves the streams, buckets and consumers of a NATS account into your tenant.
     #[command(after_help = migrate::EXAMPLES)]
     Migrate(stream::Remote<migrate::Args>),
@@ -270,7 +280,14 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Kv(args) => kv::run(args),
         Command::Object(args) => object::run(args),
         Command::Forward(args) => forward::run(args),
+        Command::Export(args) => {
+            args.reconnecting(|_| true).run(async |home, args| Box::pin(archive::export(home, args)).await)
+        }
+        Command::Import(args) => {
+            args.reconnecting(|_| true).run(async |home, args| Box::pin(archive::import(home, args)).await)
+        }
         Command::Migrate(args) => migrate::run(args),
+        Command::Usage(args) => usage_report::run(&args),
         Command::Proxy(args) => proxy::run(*args),
         Command::Tenant(args) => tenant::run(args),
         Command::Whoami(args) => whoami::run(&args),

@@ -209,7 +209,9 @@ fn note_what_stays(args: &Args, known: &[&Folder]) {
     if others > 0 {
         complain(
             "note",
-            &format!("--key-type applies only to new devices, and {others} keep theirs; --replace makes a new key"),
+            &format!(
+                "--key-type applies only to new devices, not to the {others} with another kind; --replace makes a new key"
+            ),
         );
     }
 }
@@ -274,7 +276,7 @@ fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report
             Some(fault) => {
                 report.add(
                     folder,
-                    Err(anyhow::anyhow!("{fault}; to give the device a new key, delete its folder, or use --replace")),
+                    Err(anyhow::anyhow!("{fault}; take the name out of the list, or to give the device a new key, delete its folder, or use --replace")),
                 )?;
             }
             None => usable.push(folder),

@@ -9,10 +9,10 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "start"]),
     (
         "Commands for requests and stored data",
-        &["request", "reply", "stream", "kv", "object", "forward", "seal", "open"],
+        &["request", "reply", "stream", "kv", "object", "export", "import", "forward", "seal", "open"],
     ),
     ("Commands for a move from NATS or Mosquitto", &["migrate", "proxy"]),
-    ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant", "enrol", "clients"]),
+    ("Commands for your identity and tenant", &["whoami", "context", "renew", "tenant", "enrol", "clients", "usage"]),
     ("Commands for operators", &["fabric", "revoke", "backup", "restore", "run", "check", "reload", "pki"]),
     (
         "Commands for whoever is on call",

@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let installation = args.installation.installation()?;
     if !installation.config().exists() {
         let error = anyhow::anyhow!("there is no broker in '{}'", installation.dir.display());
-        return Err(error).hint("pass its directory as --dir; 'glocal init' and 'glocal join' set one up");
+        return Err(error).hint("pass its directory as --dir; 'glocal init' and 'glocal join' set one up, and 'glocal restore' brings one back");
     }
     installation.start(false, true)
 }

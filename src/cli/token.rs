@@ -156,6 +156,11 @@ pub(crate) struct ActorArgs {
 }
 
 impl ActorArgs {
+    /// Returns this machine's broker, which need not be a controller.
+    pub(crate) fn installation(&self) -> anyhow::Result<super::installation::Installation> {
+        self.installation.installation()
+    }
+
     /// Works as [`Common::actor`].
     pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
         Actor::choose(&ChangeArgs::at(self.installation.clone()), &self.connect)

@@ -18,6 +18,9 @@ use crate::race::race_targets;
 use crate::tls::{self, TlsConfig};
 use crate::transport::{self, Route};
 
+/// First byte of the answer to `CONNECT`.
+const CONNACK: u8 = 0x20;
+
 /// Connection whose certificate the broker may still refuse. This is for the other crates of Glocal.
 #[doc(hidden)]
 pub struct MqttLink {
@@ -76,11 +79,13 @@ impl MqttLink {
             if self.stream.write_all(bytes).await.is_ok() {
                 let _ = self.stream.flush().await;
             }
-            let is_closed = self.stream.fill_buf().await?.is_empty();
-            if is_closed { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) } else { Ok(()) }
+            self.stream.fill_buf().await?.first().copied().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
         };
         match timeout(patience, exchange).await {
-            Ok(Ok(())) => Ok(self.stream),
+            Ok(Ok(CONNACK)) => Ok(self.stream),
+            Ok(Ok(_)) => {
+                Err(ConnectError::Protocol { address: self.address, reason: "its answer is not MQTT".to_owned() })
+            }
             Ok(Err(error)) => Err(transport::refusal(&self.address, &self.tls, &error, None)),
             Err(_) => Err(ConnectError::Timeout { address: self.address, step: "CONNACK", timeout: patience }),
         }

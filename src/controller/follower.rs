@@ -7,6 +7,7 @@ mod credentials;
 mod health;
 mod rest;
 mod returns;
+mod usage;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -259,7 +260,12 @@ pub(crate) fn start(context: &Context) {
                 let _ = changes.changed().await;
             }
             tracing::info!(node = %own.shared.node, "Installed region-CA-signed identity");
-            tokio::join!(keep_fetching(&own), keep_renewing(&own), health::keep_reporting(&own));
+            tokio::join!(
+                keep_fetching(&own),
+                keep_renewing(&own),
+                health::keep_reporting(&own),
+                usage::keep_sending(&own)
+            );
         };
         own.stop.run_until_cancelled(Box::pin(calls)).await;
     });

@@ -13,6 +13,7 @@ mod retired;
 mod revocations;
 mod stragglers;
 mod tokens;
+mod usage;
 
 use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{KeyId, LeafName};

@@ -100,7 +100,7 @@ pub fn start(context: &Context) -> Result<(), StartError> {
             Err(error) => tracing::warn!(%region, "nobody can join or renew in this region: {error}"),
         }
     }
-    context.controller.enrolment.releases.get_or_init(|| Box::new(directory.clone()));
+    context.controller.enrolment.records.get_or_init(|| Box::new(directory.clone()));
     let controller = Arc::new(server::Controller::new(context.clone(), directory, plan));
     context.controller.enrolment.set_settling(true);
     let address = settings.listen;

@@ -14,6 +14,7 @@ mod fetches;
 mod health;
 mod queues;
 mod returns;
+mod usage;
 
 use std::io;
 use std::net::SocketAddr;
@@ -267,6 +268,9 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         (Method::GET, api::NODE, _) => brokers::node_files(call).await,
         (Method::POST, api::HEALTH, _) => health::take(call).await,
         (Method::POST, api::RETURNS, _) => returns::take(call).await,
+        (Method::GET, api::BROKER_USAGE, _) => usage::list(call).await,
+        (Method::POST, api::BROKER_USAGE, _) => usage::take(call).await,
+        (Method::GET, api::USAGE, _) => administrators::usage(call).await,
         (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
         (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
         (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
@@ -282,7 +286,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<I
         if context.logs_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",
-                api::HEALTH | api::RETURNS => "report",
+                api::HEALTH | api::RETURNS | api::BROKER_USAGE => "report",
                 _ if agent.is_some() => "lookup",
                 _ if path.ends_with(glocal_enroll::est::RENEW) => "renewal",
                 _ => "enrolment",

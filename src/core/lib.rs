@@ -55,6 +55,7 @@ pub mod table;
 pub mod tenant;
 pub mod text;
 pub mod time;
+pub mod usage;
 
 #[cfg(test)]
 mod fake_link_crypto;

@@ -26,6 +26,7 @@ mod store;
 mod streams;
 mod takeover;
 mod tunnel;
+mod usage;
 
 pub use administration::*;
 pub use calls::*;
@@ -51,6 +52,7 @@ pub use store::*;
 pub use streams::*;
 pub use takeover::*;
 pub use tunnel::*;
+pub use usage::*;
 
 /// Longest tenant id, region or agent label, in bytes: one leading character and 62 more.
 pub const LABEL_BYTES_MAX: usize = 63;

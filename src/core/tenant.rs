@@ -29,6 +29,7 @@ use crate::quota::rate::{Ingress, RateBounds, TenantCommands, TenantLines, Waiti
 use crate::seal::{Seal, TenantSecret};
 use crate::table::{Table, Withholding};
 use crate::time::{Time, UnixTime};
+use crate::usage::Tally;
 
 /// One tenant on this node: the handle for its own messages, or the one for granted messages.
 #[derive(Debug)]
@@ -50,6 +51,7 @@ pub struct TenantState {
     /// Generation of the table. It is set after the table.
     generation: AtomicU64,
     counters: Counters,
+    usage: Tally,
     replies: ReplyRoutes,
     sessions: AtomicU32,
     returns: AtomicU32,
@@ -113,6 +115,7 @@ impl Tenant {
             table: ArcSwap::from_pointee(Table::default()),
             generation: AtomicU64::new(Table::default().generation()),
             counters: Counters::default(),
+            usage: Tally::default(),
             replies,
             sessions: AtomicU32::new(0),
             returns: AtomicU32::new(0),
@@ -173,6 +176,12 @@ impl TenantState {
     /// Returns the tenant's section in the bundle in force, or its last one if it has left the bundle.
     pub fn section(&self) -> Guard<Arc<Section>> {
         self.section.load()
+    }
+
+    /// Returns the counts for the tenant's bill.
+    #[inline]
+    pub const fn usage(&self) -> &Tally {
+        &self.usage
     }
 
     /// Returns the state of the tenant's sealing on this broker.

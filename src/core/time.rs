@@ -75,7 +75,7 @@ impl fmt::Display for UnixTime {
 
 /// Returns year, month and day of a number of days since 1970, in the Gregorian calendar. Its eras of 400 years begin
 /// in March, so that the leap day is the last of its year.
-const fn civil(days: i64) -> (i64, i64, i64) {
+pub(crate) const fn civil(days: i64) -> (i64, i64, i64) {
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);

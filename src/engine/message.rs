@@ -19,6 +19,7 @@ use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, QueueGroup};
 use glocal_core::tenant::Tenant;
+use glocal_core::usage::is_counted;
 use smallvec::SmallVec;
 
 use crate::message::sender::Sender;
@@ -92,6 +93,17 @@ impl<'m> Message<'m> {
     /// Returns the counters of the message's tenant and class.
     pub(crate) fn counters(&self) -> &ClassCounters {
         self.tenant.counters().class(self.destination.class())
+    }
+
+    /// Returns the size of the payload, if the message counts in the usage. Of a store's answers, only stored messages do.
+    pub(crate) fn counted_bytes(&self) -> Option<usize> {
+        let name = self.destination.raw().as_str();
+        let is_counted = match self.shown {
+            Some(subject) => !subject.is_empty(),
+            // Brokers answer inquiries and administrators at reply subjects.
+            None => is_counted(name) && (!self.sender.is_nameless() || may_be_stored(self.destination.raw())),
+        };
+        is_counted.then_some(self.payload.len())
     }
 
     /// Returns true if the header `Glocal-Sender` stays as a store has sent it: with the original publisher, or absent.

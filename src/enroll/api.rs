@@ -27,6 +27,10 @@ pub const CLIENTS: &str = "/glocal/v1/clients";
 pub const TENANT: &str = "/glocal/v1/tenant";
 /// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
 pub const REACH: &str = "/glocal/v1/reach";
+/// Route of the usage of an administrator's tenant. Its query is `from=<day>&to=<day>&by=<tenant, broker, day or edge>`.
+pub const USAGE: &str = "/glocal/v1/usage";
+/// Route of a broker's records of usage. Its query is `from=<day>`.
+pub const BROKER_USAGE: &str = "/glocal/v1/node/usage";
 /// `POST` of a broker with a bundle file that has more than the controller's. The answer is true if it was news.
 pub const RETURNS: &str = "/glocal/v1/returns";
 

@@ -52,6 +52,12 @@ impl Removed {
         (!self.0.is_empty()).then(|| lines.collect())
     }
 
+    /// Returns the time of each name's last removal.
+    #[must_use]
+    pub const fn times(&self) -> &BTreeMap<String, UnixTime> {
+        &self.0
+    }
+
     /// Returns the time of the last removal of a tenant or a broker.
     pub(crate) fn time_of(&self, name: &str) -> Option<UnixTime> {
         self.0.get(name).copied()

@@ -98,7 +98,7 @@ impl Stores {
                 if is_added && self.of(id).has_in_place(site) {
                     let terms = &site.terms;
                     notes.push(format!(
-                        "tenant '{id}': site '{}' returns with its streams, but its earlier quotas are forgotten. It now has \
+                        "tenant '{id}': site '{}' returns, with the streams that its broker still has, but its earlier quotas are forgotten. It now has \
                          stream_bytes = {}, streams_max = {} and consumers_max = {}",
                         site.name, terms.stream_bytes, terms.streams_max, terms.consumers_max
                     ));

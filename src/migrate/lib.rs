@@ -15,9 +15,11 @@
 //! | `plan` | refused and changed settings, and the quota |
 //! | `survey` | state that does not move as it is |
 //! | `passes` | copying, comparing and opening |
+//! | `import` | the same requests for a stream from files |
 
 mod account;
 mod error;
+mod import;
 mod info;
 mod passes;
 mod plan;
@@ -29,6 +31,7 @@ mod target;
 mod writers;
 
 pub use error::MigrateError;
+pub use import::{Import, Message};
 pub use passes::{Event, Migration, Moved, MovedConsumer, Selection};
 pub use plan::{Need, Plan, Stage, StreamPlan};
 pub use server::{Login, Server, SetupError, Tls};

@@ -121,7 +121,7 @@ impl Target {
     }
 }
 
-fn failure(about: &str, source: StreamError) -> MigrateError {
+pub(crate) fn failure(about: &str, source: StreamError) -> MigrateError {
     MigrateError::Store { about: printable(about.as_bytes()), source: Box::new(source) }
 }
 

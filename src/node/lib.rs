@@ -21,6 +21,7 @@
 //! | `session` | connections of clients |
 //! | `bridge` | connections to other brokers |
 //! | `home` | task that serves streams |
+//! | `usage` | records of each tenant's usage |
 //! | `ops` | operators' socket, metrics, health routes, web page and logs |
 //! | `tasks` | control task and periodic tasks |
 //! | `node` | [`Node`], which opens the ports and starts all tasks |
@@ -50,6 +51,7 @@ pub mod streams;
 mod tasks;
 pub mod trust;
 mod turns;
+pub mod usage;
 
 pub use node::Node;
 pub use start::{Listening, StartError, prepare};

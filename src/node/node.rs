@@ -36,6 +36,7 @@ use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
 use crate::tasks::{advisories, control_task, incarnation, log_summary, reliable_task};
 use crate::trust::ServerCertificates;
 use crate::turns::Turns;
+use crate::usage::Meter;
 
 /// Maximum time that tasks have to end after the stop signal.
 const STOP: Duration = Duration::from_secs(2);
@@ -46,6 +47,7 @@ pub struct Node {
     broken: CancellationToken,
     context: Context,
     listening: Listening,
+    meter: Meter,
     _traces: Traces,
     _lock: StateLock,
     _bridge_runtime: BridgeRuntime,
@@ -132,10 +134,11 @@ impl Node {
         traces.ready_file.clone_from(&context.config().ready_file);
 
         ports.serve(&context)?;
+        let meter = Meter::start(&context);
         start_maintenance(&context);
         context.tasks.spawn(admin::serve(context.clone(), socket));
         context.tasks.spawn(inquiry::responder::serve(context.clone()));
-        Ok(Self { broken, context, listening, _traces: traces, _lock: lock, _bridge_runtime: bridge_runtime })
+        Ok(Self { broken, context, listening, meter, _traces: traces, _lock: lock, _bridge_runtime: bridge_runtime })
     }
 
     /// Returns the addresses on which the node listens.
@@ -166,12 +169,14 @@ impl Node {
         while self.context.counters.sessions.value() > 0 && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        let survey = self.context.streams.survey().await;
         self.context.stop.cancel();
         self.context.changes.announce();
         self.context.tasks.close();
         if tokio::time::timeout(STOP, self.context.tasks.wait()).await.is_err() {
             tracing::warn!("some connections did not end in time");
         }
+        self.meter.stop(&self.context, survey.as_ref());
         // The home may have stored removals after the last summary.
         self.context.ops.removals.summarise();
         drop(self);

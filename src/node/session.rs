@@ -222,7 +222,8 @@ where
             let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
             // Escaping truncates long texts, and the cause is in the last clause. So each clause is escaped separately.
             let clauses: Vec<_> = why.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
-            let why = clauses.join(": ");
+            // No quotes surround this text, so an apostrophe is harmless.
+            let why = clauses.join(": ").replace("\\u{27}s ", "'s ");
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
                 dropped, "session ended: {why}");
         }

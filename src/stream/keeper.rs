@@ -43,6 +43,7 @@ use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS
 use glocal_core::mqtt::RETAIN_REQUEST;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
+use glocal_core::usage::{Figure, Volume};
 
 use crate::Now;
 use crate::clock::{Clock, earliest};
@@ -291,6 +292,8 @@ pub(crate) struct Keeper {
     listeners: Listeners,
     rebuilds: VecDeque<Rebuild>,
     requests: Requests,
+    /// Stored messages in the answers to the current request, for the usage.
+    fetched: Volume,
 }
 
 impl Keeper {
@@ -336,6 +339,7 @@ impl Keeper {
             listeners: Listeners::default(),
             rebuilds: VecDeque::new(),
             requests: Requests::default(),
+            fetched: Volume::default(),
         }
     }
 
@@ -463,7 +467,9 @@ impl Keeper {
     fn serve_request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         let first = self.output.answers.len();
         done!(self.request(request, operation)?);
+        let fetched = std::mem::take(&mut self.fetched);
         self.charge_get(operation, first)?;
+        operation.rights.usage().inspect(|usage| usage.fetch(fetched));
         Ok(Progress::Done(()))
     }
 
@@ -476,6 +482,10 @@ impl Keeper {
         if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.count_refused(operation);
         }
+        if operation.is_publish() {
+            operation.rights.usage().inspect(|usage| usage.add(Figure::NotStored, 1));
+        }
+        self.fetched = Volume::default();
         self.note_unqueued(operation);
         if let Some(refusal) = self.refusal(operation, error) {
             self.output.answers.push(refusal);

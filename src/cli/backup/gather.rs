@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
-use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX};
+use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX, USAGE_BACKUP_BYTES_MAX};
 use glocal_core::text::{decode, parse_hex};
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::rekey::ROOT_KEY;
@@ -60,6 +60,7 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
     if let Some(fabric) = found.fabric.clone() {
         found.walk(&fabric, Some(BACKUP_DEPTH_MAX))?;
     }
+    found.add_usage()?;
     let bundle = parse_hex(&inventory.bundle).context("the broker's bundle is malformed")?;
     found.insert(Location::State("bundle.glocal".into()), false, bundle.into());
 
@@ -163,6 +164,36 @@ impl Found {
             } else if metadata.is_file() && !is_transient(&path, depth.is_none()) && !self.left_out.contains(&path) {
                 self.add_found(&path, metadata.len())?;
             }
+        }
+        Ok(())
+    }
+
+    /// Adds the records of usage, the newest first. Years of them must not make a backup fail.
+    fn add_usage(&mut self) -> anyhow::Result<()> {
+        let mut files = Vec::new();
+        let mut directories = vec![self.state.join(glocal_node::usage::DIRECTORY)];
+        while let Some(directory) = directories.pop() {
+            for entry in unless_gone(directory.read_dir(), &directory)?.into_iter().flatten() {
+                let entry = entry.with_context(|| directory.display().to_string())?;
+                let Some(metadata) = unless_gone(entry.metadata(), &entry.path())? else { continue };
+                if metadata.is_dir() {
+                    directories.push(entry.path());
+                } else if !is_transient(&entry.path(), false) {
+                    files.push((entry.file_name(), entry.path(), metadata.len()));
+                }
+            }
+        }
+        files.sort_unstable();
+        let limit = self.bytes + USAGE_BACKUP_BYTES_MAX;
+        for (name, path, length) in files.into_iter().rev() {
+            if self.bytes + length > limit {
+                complain(
+                    "note",
+                    &format!("the records of usage up to {} are left out, because of their size", name.display()),
+                );
+                break;
+            }
+            self.add_found(&path, length)?;
         }
         Ok(())
     }

@@ -170,7 +170,7 @@ impl Spread {
             ));
         }
         if !idle.is_empty() {
-            lines.push(format!("not reached, because not joined or revoked: {}", some(idle.iter())));
+            lines.push(format!("not told, because they have not joined yet or are revoked: {}", some(idle.iter())));
         }
         lines
     }

@@ -11,6 +11,7 @@ use glocal_core::name::{Label, TenantId};
 use glocal_core::text::hex;
 use glocal_enroll::Chain;
 use glocal_enroll::device::{KeyKind, Request};
+use glocal_enroll::est::RequestError;
 use glocal_fabric::diff::some;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 
@@ -63,7 +64,13 @@ pub(crate) fn mark_as_device(folder: &Path, chain: Option<&Chain>) -> std::io::R
 
 pub(super) fn read_request(file: &Path) -> anyhow::Result<Request> {
     let bytes = glocal_fabric::files::read_existing(file, SECRET_FILE_BYTES_MAX);
-    let request = bytes.map_err(anyhow::Error::new).and_then(|bytes| Ok(Request::parse(&bytes)?));
+    let parse = |bytes: Vec<u8>| match Request::parse(&bytes) {
+        Err(RequestError::Malformed) => {
+            anyhow::bail!("it is no certificate request (PKCS #10); in PEM, one says CERTIFICATE REQUEST")
+        }
+        parsed => Ok(parsed?),
+    };
+    let request = bytes.map_err(anyhow::Error::new).and_then(parse);
     request.with_context(|| format!("cannot use '{}'", file.display()))
 }
 

@@ -28,6 +28,7 @@ pub(super) enum Form {
     /// agent.der, agent.key.der, ca.der and root.der.
     Der,
     /// agent.p12 and root.p12, with AES.
+    #[value(alias = "p12")]
     Pkcs12,
     /// agent.pfx and root.pfx, with triple DES and SHA-1, for old systems.
     Pkcs12Legacy,

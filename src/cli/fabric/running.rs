@@ -266,6 +266,12 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         let mut lost = removals(draft.before(), &new);
         lost.extend(control.directory.bundle().iter().flat_map(|bundle| dropped_grants(bundle, &new)));
         warn_of_backlogs(&control, draft.before(), &new);
+        let removed = draft.before().tenants.iter().filter(|tenant| new.tenant(tenant.id.as_str()).is_none());
+        for tenant in removed.filter(|tenant| tenant.streams.is_some()) {
+            let advice =
+                "a client of it can take its data along with 'glocal export DIR', which must come before the removal";
+            complain("note", &format!("{}: {advice}; to catch up on that, add the tenant again", tenant.id));
+        }
         if !args.yes && is_interactive() {
             confirm(&lost)?;
         }

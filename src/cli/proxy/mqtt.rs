@@ -160,7 +160,7 @@ pub(super) fn run(args: &Args, ready_file: Option<&std::path::Path>, is_json: bo
         certificate.clone().map(|certificate| tokio::spawn(certificate.follow_files()));
         metrics.map(|listener| tokio::spawn(Arc::clone(&report).serve(listener, Arc::clone(&logins))));
         let relay = Arc::new(Relay::new(brokers, devices, Arc::clone(&report)));
-        Gate { logins, certificate, origins: args.origin.clone(), relay, report }.open(listeners)?;
+        let _gate = Gate { logins, certificate, origins: args.origin.clone(), relay, report }.open(listeners)?;
 
         print(is_json, &json!({ "urls": urls, "brokers": names, "metrics": metrics_url }), |out| {
             out.lines(urls.iter().map(|url| format!("listening on {url}")))?;

@@ -23,7 +23,7 @@ use crate::cli::runtime::block_on;
 use crate::cli::token::{self, Actor, Common};
 use crate::cli::{clients, tenant};
 
-const UNKNOWN_NAMES: &str = "the list lacks clients of a tenant's own CA, those that have joined after the controller's last restored backup, and, with \
+const UNKNOWN_NAMES: &str = "the controller cannot find clients of a tenant's own CA, those that have joined after the controller's last restored backup, and, with \
      --enrolled-by, those of deleted tokens";
 
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +115,7 @@ pub(super) fn run(choice: Choice<'_>, is_confirmed: bool, common: &Common) -> an
     let (ended, others): (Vec<_>, Vec<_>) = open.iter().partition(|token| group.has_token(token));
     complain("note", UNKNOWN_NAMES);
     if listed.is_empty() && ended.is_empty() {
-        let error = anyhow!("no known client that is not revoked, and no open token, fits");
+        let error = anyhow!("this fits no open token, and no client that is not revoked yet");
         return Err(with_hint(error, "nothing was revoked; 'glocal clients' and 'glocal token list' show the names"));
     }
     if !is_confirmed && is_interactive() {

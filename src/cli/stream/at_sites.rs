@@ -135,6 +135,7 @@ pub(crate) async fn await_sites(
         // This update changes no setting. A client that may not send it only waits.
         let has_insisted = insists && patch(home, stream, json!({})).await.is_ok();
         let began = Instant::now();
+        let mut has_told = false;
         loop {
             let info = home.repeat(stream, || home.streams.stream_info(stream)).await?;
             let mut open = states(&info);
@@ -145,6 +146,10 @@ pub(crate) async fn await_sites(
             if !(may_answer || may_relent) || Instant::now() >= ends_at {
                 lacking.extend(open);
                 break;
+            }
+            if began.elapsed() > PATIENCE && !std::mem::replace(&mut has_told, true) {
+                let sites = Vec::from_iter(open.iter().map(|site| site.site.as_str())).join(", ");
+                complain("note", &format!("the change is made; waiting until these sites have {stream}: {sites}"));
             }
             sleep(LOOK).await;
         }

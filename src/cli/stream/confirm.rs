@@ -32,7 +32,7 @@ pub(super) struct Args {
 /// Runs the command.
 pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
     // The confirmation opens the streams anew, and they forget what the home has asked for.
-    let status = common.broker.socket().and_then(|path| socket::ask::<Status>(&path, &Request::Status(None)));
+    let status = common.broker.clone().socket().and_then(|path| socket::ask::<Status>(&path, &Request::Status(None)));
     let answer: Received<Confirmed> = ask(common.broker.clone(), Action::Confirm, tenant.as_ref())?;
     let names = answer.report.confirmed;
     let is_confirmed =

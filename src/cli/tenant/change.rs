@@ -222,10 +222,14 @@ impl Rules<'_> {
         Ok(version)
     }
 
-    /// Returns true if the file lets every client do everything again.
-    fn opens_tenant(&self) -> bool {
+    /// Returns true if the file ends all rules of the tenant.
+    fn ends_all(&self) -> bool {
         let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
-        (is_bare(&self.file.part) && !is_bare(&self.held.part)) || cautions::opens(&self.held.part, &self.file.part)
+        is_bare(&self.file.part) && !is_bare(&self.held.part)
+    }
+
+    fn opens_closed_tenant(&self) -> bool {
+        cautions::opens(&self.held.part, &self.file.part)
     }
 }
 
@@ -234,7 +238,7 @@ fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
     for loss in losses {
         complain("warning", loss);
     }
-    let opening = rules.filter(|rules| rules.opens_tenant() && is_interactive());
+    let opening = rules.filter(|rules| rules.opens_closed_tenant() || (rules.ends_all() && is_interactive()));
     if let Some(rules) = opening {
         rules.lines.iter().for_each(|line| note(line));
         complain("warning", "with this file, each client without rules may read and write everything");

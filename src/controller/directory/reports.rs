@@ -17,7 +17,7 @@ use glocal_fabric::bundle::tenants_of;
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::plan::{NodePlan, TenantPlan};
 use glocal_fabric::{FileError, Plan, pki};
-use glocal_node::controller::enrolment::Releases;
+use glocal_node::controller::enrolment::Records;
 use glocal_pki::wrap::WrappingKey;
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
@@ -215,7 +215,11 @@ fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<Te
     all.filter(|tenant| held.contains(tenant)).collect()
 }
 
-impl Releases for Directory {
+impl Records for Directory {
+    fn removals(&self) -> std::collections::BTreeMap<String, UnixTime> {
+        self.removed().map(|removed| removed.times().clone()).unwrap_or_default()
+    }
+
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
         // The error could name other tenants.
         let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;

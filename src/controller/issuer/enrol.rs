@@ -122,7 +122,9 @@ impl Issuer<'_> {
         self.require_open(record, count)?;
         // A stolen key would otherwise come back with its owner's next token.
         if tokens::is_issued(self.directory, key.id()) {
-            return forbidden("this key was certified under another token; make a new key".to_owned());
+            return forbidden(
+                "this key was certified under another token, or for another name; make a new key".to_owned(),
+            );
         }
         let holder = match chosen {
             Some(name) => self.chosen_holder(&record.terms, name)?,

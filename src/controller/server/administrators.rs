@@ -11,6 +11,7 @@ use glocal_core::limits::{
     ENROLL_REQUEST_BYTES_MAX, TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS,
 };
 use glocal_core::name::{NodeId, TenantId};
+use glocal_core::usage::{By, Day};
 use glocal_enroll::api::{Extras, NewToken, Purpose, Reach};
 use glocal_fabric::plan::NodePlan;
 use glocal_node::reload::answer_administrator;
@@ -156,4 +157,23 @@ pub(super) async fn tenant_request(mut call: Call) -> Result<Response, Refusal> 
     let answer = answer_administrator(&call.controller.context, &tenant, &body, TENANT_PART_BYTES_MAX).await;
     let bytes = encode_answer(&answer).map_err(|error| Refusal::NotReady(error.to_string()))?;
     Ok(respond("application/octet-stream", bytes))
+}
+
+/// Reports the usage of the administrator's tenant.
+pub(super) async fn usage(call: Call) -> Result<Response, Refusal> {
+    let tenant = Administrator::of(&call).await?.tenant;
+    let day = |name| call.parameter(name).and_then(Day::parse);
+    let days = day("from").zip(day("to"));
+    let days =
+        days.ok_or_else(|| Refusal::Invalid("the query needs 'from' and 'to', such as 2026-11-01".to_owned()))?;
+    let by = match call.parameter("by") {
+        None | Some("tenant") => By::Tenant,
+        Some("broker") => By::Broker,
+        Some("day") => By::Day,
+        Some("edge") => By::Edge,
+        Some(_) => return Err(Refusal::Invalid("'by' is tenant, broker, day or edge".to_owned())),
+    };
+    let state_dir = call.controller.context.config().state_dir.clone();
+    let queue = Queue::Tokens(tenant.clone());
+    call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.usage(&state_dir, days, by, Some(&tenant))?))).await
 }

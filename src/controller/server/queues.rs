@@ -27,6 +27,8 @@ pub(super) enum Queue {
     Lookups(TenantId),
     /// Reports and renewals of a broker.
     Broker(NodeId),
+    /// Records of the usage at a broker.
+    Usage(NodeId),
     /// Reports of a broker about its problems.
     Health(NodeId),
     /// Bundles that a broker gives back.

@@ -43,3 +43,5 @@ pub const MIGRATION_SCHEDULES_MAX: usize = 4_000_000;
 pub const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
 /// Upper bound for the size that the server adds to a message when it sends it, in bytes: names, numbers and a time.
 pub const MIGRATION_ENVELOPE_BYTES: u64 = 1024;
+/// Longest line of a readable export, in bytes: the largest message, with six signs of JSON for each of its bytes.
+pub const EXPORT_LINE_BYTES_MAX: u64 = 50 * 1024 * 1024;

@@ -33,6 +33,7 @@ pub use window::{Delivered, SendWindow};
 use crate::keys::TenantKey;
 use crate::name::Class;
 use crate::time::Time;
+use crate::usage::Volume;
 
 /// State of one lane, for reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,13 +77,28 @@ pub struct QueuedFrame {
     pub admitted: bool,
     /// Number of frames in the run.
     pub frames: u32,
+    /// True if its messages count in the usage of their receiver.
+    pub is_counted: bool,
+    /// Size of their payloads.
+    pub payload_bytes: u32,
 }
 
 impl QueuedFrame {
     /// Returns a frame in one piece.
     #[must_use]
     pub const fn new(bytes: Bytes) -> Self {
-        Self { bytes, tail: None, queued: Time(0), arrival: 0, ttl_ms: None, pinned: false, admitted: false, frames: 1 }
+        Self {
+            bytes,
+            tail: None,
+            queued: Time(0),
+            arrival: 0,
+            ttl_ms: None,
+            pinned: false,
+            admitted: false,
+            frames: 1,
+            is_counted: false,
+            payload_bytes: 0,
+        }
     }
 
     /// Returns the frame with its own copy of `bytes`, so that it does not keep a larger buffer in memory.
@@ -103,6 +119,14 @@ impl QueuedFrame {
     #[must_use]
     pub const fn with_frames(mut self, frames: u32) -> Self {
         self.frames = frames;
+        self
+    }
+
+    /// Returns the frame with the size of its payloads, if they count in the usage.
+    #[must_use]
+    pub fn counting(mut self, payload_bytes: Option<usize>) -> Self {
+        self.is_counted = payload_bytes.is_some();
+        self.payload_bytes = payload_bytes.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(0);
         self
     }
 
@@ -174,6 +198,8 @@ pub struct Taken {
     pub class: Option<Class>,
     /// Number of messages that end in it.
     pub messages: u64,
+    /// Those of them that count in the usage.
+    pub counted: Volume,
     /// Bytes.
     pub bytes: usize,
 }
@@ -214,7 +240,11 @@ impl Drops {
 
     fn take(&mut self, taken: Taken) {
         match self.taken.last_mut().filter(|last| (last.tenant, last.class) == (taken.tenant, taken.class)) {
-            Some(last) => (last.messages, last.bytes) = (last.messages + taken.messages, last.bytes + taken.bytes),
+            Some(last) => {
+                last.messages += taken.messages;
+                last.counted.add(taken.counted);
+                last.bytes += taken.bytes;
+            }
             None => self.taken.push(taken),
         }
     }

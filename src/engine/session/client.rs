@@ -244,7 +244,7 @@ impl Client {
         let account = Some(Arc::clone(tenant.memory()));
         let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).of(tenant.key()));
         let session = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
-        let accepted = Accepted::new(tenant.key(), Arc::clone(session.meter()));
+        let accepted = Accepted::new(Arc::clone(&tenant), Arc::clone(session.meter()));
         let lists = Arc::clone(tenant.claims());
         let session = Arc::new(session.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
         Self {
@@ -370,6 +370,9 @@ impl Client {
         let whole = || Message { headers, payload, seq, ..resolution.pattern(&self.sender, shared.incarnation()) };
         let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
         self.accepted.add(tenant, class, payload.len(), is_wanted);
+        if !prepared.is_counted {
+            self.accepted.exempt(payload);
+        }
         resolution.note_withheld(now);
         if !effects.batch.finished.is_empty() {
             effects.end_finished();
@@ -588,6 +591,10 @@ impl Client {
             *seq += reached.further;
         }
         self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
+        let is_repeat = outgoing.done.subscribers || outgoing.done.store || outgoing.done.queues;
+        if is_repeat || identity.principal.role() == Role::Internal || message.counted_bytes().is_none() {
+            self.accepted.exempt(outgoing.payload);
+        }
         resolution.note_withheld(now);
         if let Some(missed) = reached.missed {
             let pending_notices = self.pending_notices.get_or_insert_default();

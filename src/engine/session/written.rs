@@ -31,10 +31,14 @@ impl Account {
 
     /// Counts the taken messages. The last `unwritten` bytes were lost with the connection.
     pub fn ended(&self, drops: &mut Drops, mut unwritten: usize) {
-        for Taken { tenant, class, messages, bytes } in drops.drain_taken().rev() {
+        for Taken { tenant, class, messages, counted, bytes } in drops.drain_taken().rev() {
             let lost_bytes = unwritten.min(bytes);
             unwritten -= lost_bytes;
             let Some(class) = class.filter(|_| messages > 0) else { continue };
+            // The usage must never be too high, so it lacks a part of which any byte was lost.
+            if lost_bytes == 0 {
+                self.own.usage().deliver(counted);
+            }
             // A message counts as lost if its last byte was not written.
             let lost = (messages.saturating_mul(lost_bytes as u64)).div_ceil(bytes.max(1) as u64);
             self.count(tenant, class, |counters| {

@@ -167,6 +167,8 @@ pub struct EdgeLanes {
     displaced: Vec<DropRecord>,
     /// Number of frames lost at this edge since the start, by tenant, class and reason.
     lost: Lost,
+    /// Bytes of each tenant's messages that were sent since the last sample of the usage.
+    sent: HashMap<TenantKey, u64>,
     /// Purged tenants with lanes that are not yet reset on the wire; see [`Self::purge`].
     purged: BTreeSet<TenantKey>,
     /// Maximum rate of each tenant at this edge, in bytes per second. It applies in addition to the tenant's own limit.
@@ -190,6 +192,7 @@ impl EdgeLanes {
             drops: Drops::new(),
             displaced: Vec::new(),
             lost: HashMap::new(),
+            sent: HashMap::new(),
             purged: BTreeSet::new(),
             tenant_bytes_per_s: None,
         }
@@ -326,7 +329,16 @@ impl EdgeLanes {
 
     /// Takes the next slice; see [`Hdwrr::next_slice`].
     pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::queue::sched::Slice> {
-        self.sched.next_slice(now, out, &mut self.drops)
+        let slice = self.sched.next_slice(now, out, &mut self.drops)?;
+        if slice.message_bytes > 0 {
+            *self.sent.entry(slice.tenant).or_default() += slice.message_bytes as u64;
+        }
+        Some(slice)
+    }
+
+    /// Returns the bytes of each tenant's messages that were sent since the last call, in any order.
+    pub fn take_sent(&mut self) -> Vec<(TenantKey, u64)> {
+        std::mem::take(&mut self.sent).into_iter().collect()
     }
 
     /// Counts the drops since the last call.

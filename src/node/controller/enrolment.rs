@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use glocal_core::count::Counter;
 use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::UnixTime;
 use parking_lot::Mutex;
 
 /// The work whose warning tells the phase of a rekey that is not finished.
@@ -15,13 +16,16 @@ pub const REKEY_PHASE: &str = "phase of the rekey";
 /// The work that warns of a root's key on the controller's machine.
 pub const ROOT_KEY: &str = "root key";
 
-/// The controller's knowledge about the releases of its brokers.
-pub trait Releases: fmt::Debug + Send + Sync {
+/// Knowledge in the controller's files.
+pub trait Records: fmt::Debug + Send + Sync {
     /// Returns a broker of the tenant that has not reported that it knows rules for fleets. It reads files.
     ///
     /// # Errors
     /// The reason why that is not known.
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
+
+    /// Returns the time at which each tenant was last removed. It reads a file.
+    fn removals(&self) -> BTreeMap<String, UnixTime>;
 }
 
 /// Warnings and counters of enrolment and renewal.
@@ -33,7 +37,7 @@ pub struct Enrolment {
     /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
     pub health_to: AtomicU64,
     /// Present once this broker's controller has started.
-    pub releases: OnceLock<Box<dyn Releases>>,
+    pub records: OnceLock<Box<dyn Records>>,
     /// Certificates that this controller has issued for a token.
     pub enrolled: Counter,
     /// Certificates that this controller has renewed.

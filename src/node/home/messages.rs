@@ -276,6 +276,10 @@ impl Rights for Checks {
         self.caller.check_store(&self.context.shared).is_ok()
     }
 
+    fn usage(&self) -> Option<&glocal_core::usage::Tally> {
+        Some(self.caller.tenant().usage())
+    }
+
     fn is_home(&self) -> bool {
         self.caller.is_home(&self.context.shared)
     }

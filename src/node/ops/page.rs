@@ -25,6 +25,7 @@ mod state;
 mod streams;
 mod table;
 mod tenants;
+mod usage;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;

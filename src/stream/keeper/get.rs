@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
+use glocal_core::usage::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -69,6 +70,9 @@ impl Keeper {
         if (message.headers.len() + message.payload.len()) / 3 * 4 > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large().into());
         }
+        // A large message comes in several parts.
+        let is_last_part = bytes_left.is_none_or(|left| left == 0);
+        self.fetched.add(Volume { messages: is_last_part.into(), ..Volume::of(&message.payload) });
         let encoded = |bytes: &[u8]| (!bytes.is_empty()).then(|| STANDARD.encode(bytes));
         let facts = json!({ "subject": &*message.subject, "seq": seq, "time": text_of(message.ns) });
         let contents = json!({ "data": encoded(&message.payload), "hdrs": encoded(&message.headers), "glocal_bytes_left": bytes_left });
@@ -106,7 +110,7 @@ impl Keeper {
 
     /// Returns a stored message as the answer to a direct get from the stream `name`.
     pub(super) fn direct_answer(
-        &self,
+        &mut self,
         name: &str,
         which: &GetRequest,
         to: Address,
@@ -133,6 +137,7 @@ impl Keeper {
         if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large());
         }
+        self.fetched.add(Volume::of(&message.payload));
         Ok(Answer { headers, ..Answer::plain(to, message.payload) })
     }
 

@@ -82,6 +82,11 @@ pub trait Rights: Send + Sync {
         None
     }
 
+    /// Returns the counts for the tenant's bill.
+    fn usage(&self) -> Option<&glocal_core::usage::Tally> {
+        None
+    }
+
     /// Returns true if the author of a queued message is not revoked, and could publish it now. Only the store's own rights know that.
     fn may_have_published(&self, _message: &Message<'_>, _published: UnixTime) -> bool {
         false

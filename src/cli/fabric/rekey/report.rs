@@ -195,7 +195,9 @@ const fn kind(straggler: &Straggler) -> &'static str {
 
 const fn remedy(straggler: &Straggler) -> &'static str {
     match (straggler.lack, straggler.is_agent) {
-        (Lack::Renewal, true) => "a renewal: 'glocal renew', or within an hour by itself",
+        (Lack::Renewal, true) => {
+            "a renewal: 'glocal renew', or within an hour by itself; for a device of a list, 'glocal enrol'"
+        }
         (Lack::Root, true) => "the new root: 'glocal renew --force' of this release, with a writable root.pem",
         (Lack::Renewal | Lack::Root, false) => "a call to the controller, with this release",
         (Lack::Files, true) => "its new files from fabric/agents, and then 'glocal renew --force'",

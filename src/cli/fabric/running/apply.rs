@@ -108,7 +108,9 @@ fn caution(control: &Control, new: &Plan, above: &Above, lost: &[String], is_con
     let asks_about_port = warn_of_single_port(control, &old, new) && is_interactive();
     if (!lost.is_empty() || missed.is_some() || asks_about_port) && !is_confirmed {
         if missed.is_some() {
-            note("the apply undoes each of these changes that the plan lacks; 'glocal fabric recover' adds them");
+            note(
+                "the apply keeps those of these changes that the plan has, as after 'glocal fabric recover', and undoes the others",
+            );
         }
         let undone = missed.as_ref().map(|missed| missed.undone_by(new)).unwrap_or_default();
         confirm(&[lost.to_vec(), undone].concat())?;

@@ -43,6 +43,10 @@ pub(super) enum Unusable {
 impl Devices {
     pub(super) fn open(directory: PathBuf, logins: Arc<Logins>, report: Arc<Report>) -> anyhow::Result<Self> {
         directory.read_dir().with_context(|| format!("--devices: cannot read '{}'", directory.display()))?;
+        if directory.join(KEY).exists() {
+            let error = anyhow!("--devices: '{}' is the folder of one device", directory.display());
+            return Err(with_hint(error, "name the directory above it, the --out of 'glocal enrol'"));
+        }
         let all = logins.all();
         let names = all.iter().map(|login| &login.name);
         let lacking = Vec::from_iter(names.filter(|name| !directory.join(name).join(KEY).exists()));

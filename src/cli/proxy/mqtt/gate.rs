@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use glocal_core::limits::{MQTT_HANDSHAKE_MS_MAX, PROXY_DEVICE_GREETINGS_MAX};
@@ -18,6 +19,7 @@ use glocal_wire::mqtt::{Code, split_login, version_of};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{LocalSet, spawn_local};
+use tokio_util::sync::CancellationToken;
 
 use super::logins::Logins;
 use super::relay::{Device, Relay, Stream, turn_away};
@@ -77,18 +79,33 @@ pub(super) struct Gate {
     pub(super) report: Arc<Report>,
 }
 
+/// The thread of the gate. It must end before its runtime, whose timers it uses, so dropping this waits for it.
+pub(super) struct Running {
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
 impl Gate {
     /// Starts the thread. Its sockets and timers belong to the caller's runtime, which gets the admitted devices.
-    pub(super) fn open(self, listeners: Vec<(Port, TcpListener)>) -> io::Result<()> {
+    pub(super) fn open(self, listeners: Vec<(Port, TcpListener)>) -> io::Result<Running> {
         let runtime = tokio::runtime::Handle::current();
+        let stop = CancellationToken::new();
+        let stopped = stop.clone().cancelled_owned();
         let serve = move || {
             let (gate, tasks, places) = (Rc::new(self), LocalSet::new(), Handshakes::new(Clock::start()));
             for (port, listener) in listeners {
                 tasks.spawn_local(Rc::clone(&gate).accept(port, listener, places.clone()));
             }
-            runtime.block_on(tasks);
+            runtime.block_on(tasks.run_until(stopped));
         };
-        std::thread::Builder::new().name("logins".to_owned()).spawn(serve).map(drop)
+        Ok(Running { stop, thread: Some(std::thread::Builder::new().name("logins".to_owned()).spawn(serve)?) })
     }
 
     async fn accept(self: Rc<Self>, port: Port, listener: TcpListener, places: Handshakes) {
@@ -188,6 +205,13 @@ impl Gate {
                 return Err(io::Error::other("the device has closed the connection before its CONNECT"));
             }
             let sent = match split_login(&bytes) {
+                Err(error) if bytes.starts_with(b"GET ") => {
+                    break (
+                        Reason::Protocol,
+                        error.code(),
+                        "the device speaks WebSocket, which needs --mqtt-wss".to_owned(),
+                    );
+                }
                 Ok(Some(sent)) => sent,
                 Ok(None) => continue,
                 Err(error) => break (Reason::Protocol, error.code(), error.to_string()),

@@ -129,7 +129,12 @@ impl Relay {
             self.devices.refused.notify_one();
         }
         let is_of_files = matches!(error, ConnectError::Pem { .. } | ConnectError::KeyMismatch { .. });
-        let text = format!("{:#}", anyhow::Error::new(error));
+        let may_be_other_port = matches!(
+            error,
+            ConnectError::Protocol { .. } | ConnectError::Handshake { .. } | ConnectError::RefusedProtocol { .. }
+        );
+        let advice = if may_be_other_port { "; check that this is the broker's mqtt_port" } else { "" };
+        let text = format!("{:#}{advice}", anyhow::Error::new(error));
         if is_refused || is_of_files {
             Refusal(Reason::Certificate, Code::NotAuthorized, text)
         } else {

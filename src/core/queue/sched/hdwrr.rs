@@ -93,6 +93,8 @@ pub struct Slice {
     pub class: Class,
     /// Bytes added to the output; never zero.
     pub bytes: usize,
+    /// Those of them that belong to messages, and not to the brokers' own frames.
+    pub message_bytes: usize,
 }
 
 /// Queues of one edge.
@@ -297,7 +299,12 @@ impl Hdwrr {
             // There is no slice if all frames have expired. Then the next tenant is tried.
             if let Some(slice) = slice {
                 self.charge(slice.bytes, now);
-                return Some(Slice { tenant, class: slice.class, bytes: slice.bytes });
+                return Some(Slice {
+                    tenant,
+                    class: slice.class,
+                    bytes: slice.bytes,
+                    message_bytes: slice.contents.message_bytes,
+                });
             }
         }
     }

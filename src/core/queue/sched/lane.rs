@@ -8,6 +8,17 @@ use bytes::{Bytes, BytesMut};
 use super::{Pushed, QueuedFrame};
 use crate::limits::{ANSWERS_TOGETHER_BYTES_MAX, LANE_KEEP_FRAMES, LIVE_AGE_MS_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
 use crate::time::Time;
+use crate::usage::Volume;
+
+/// The messages in some bytes of a lane. Pinned frames are none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Contents {
+    /// Number of the messages that end in them.
+    pub(super) messages: u64,
+    /// Those of them that count in the usage.
+    pub(super) counted: Volume,
+    pub(super) message_bytes: usize,
+}
 
 /// Frames removed from a lane without being sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -165,22 +176,27 @@ impl Lane {
         now: Time,
         out: &mut Vec<Bytes>,
         aged: &mut Lost,
-    ) -> (usize, u64) {
+    ) -> (usize, Contents) {
         let mut taken = 0;
-        let mut messages = 0;
+        let mut contents = Contents::default();
         while let Some(mut frame) = self.next_frame(taken < cut.begin_below, ages, now, aged) {
-            taken += frame.split_to(cut.end_at.saturating_sub(taken), out);
+            let bytes = frame.split_to(cut.end_at.saturating_sub(taken), out);
+            taken += bytes;
+            contents.message_bytes += if frame.pinned { 0 } else { bytes };
             if !frame.is_empty() {
                 self.partial = Some(frame);
                 break;
             }
-            messages += if frame.pinned { 0 } else { u64::from(frame.frames) };
+            contents.messages += if frame.pinned { 0 } else { u64::from(frame.frames) };
+            if frame.is_counted {
+                contents.counted.add(Volume { messages: frame.frames.into(), bytes: frame.payload_bytes.into() });
+            }
         }
         self.bytes -= taken;
         if self.bytes == 0 {
             self.give_back();
         }
-        (taken, messages)
+        (taken, contents)
     }
 
     /// Removes the first frame as a whole. If `ages`, expired frames are added to `aged` instead.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::backpressure::Backpressure;
 use super::classes::{ClassQueue, ClassSlice, Pressure};
+use super::lane::Contents;
 use super::lane::Lost;
 use super::observed::{ObservedLanes, turn_bytes};
 use super::{Backlog, ClassConfig, DropReason, Drops, Output, Pushed, QueuedFrame, Taken};
@@ -19,6 +20,7 @@ use crate::name::Class;
 use crate::queue::inbox::Lanes;
 use crate::quota::memory::{Account, Charge, Trim as _};
 use crate::time::Time;
+use crate::usage::Volume;
 
 /// Error for a session with too many queued control frames: its client does not read, and it must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -347,14 +349,15 @@ impl SessionLanes {
             if is_between_frames && !self.control.is_empty() {
                 let bytes = self.take_control(left, out);
                 self.full_since = None;
-                drops.take(Taken { tenant: None, class: None, messages: 0, bytes });
+                drops.take(Taken { tenant: None, class: None, messages: 0, counted: Volume::default(), bytes });
                 filled += bytes;
                 continue;
             }
             let Some((tenant, slice)) = self.take_slice(left, now, out, drops) else { break };
-            drops.take(Taken { tenant, class: Some(slice.class), messages: slice.messages, bytes: slice.bytes });
+            let Contents { messages, counted, .. } = slice.contents;
+            drops.take(Taken { tenant, class: Some(slice.class), messages, counted, bytes: slice.bytes });
             filled += slice.bytes;
-            self.sent_messages += slice.messages;
+            self.sent_messages += messages;
             self.sent_bytes += slice.bytes as u64;
             match slice.class {
                 _ if tenant.is_some() => {}

@@ -87,6 +87,8 @@ pub(crate) struct Prepared {
     incarnation: u64,
     /// True if another broker has subscribers that are not observers.
     is_wanted_elsewhere: bool,
+    /// True if the messages count in the usage.
+    pub(crate) is_counted: bool,
     /// Work for the subscriptions after the first one of each copy, as a number of bytes.
     named_work_bytes: usize,
 }
@@ -101,7 +103,8 @@ impl Prepared {
         if sessions.clone().map(|target| target.subs.len()).sum::<usize>() > PREPARED_COPIES_MAX {
             return None;
         }
-        let mut prepared = Self { incarnation: pattern.incarnation, ..Self::default() };
+        let mut prepared =
+            Self { incarnation: pattern.incarnation, is_counted: pattern.counted_bytes().is_some(), ..Self::default() };
         for SessionTarget { session, form, subs } in sessions {
             if subs.iter().any(|sub| sub.wants_sender()) {
                 return None;
@@ -217,6 +220,8 @@ pub(super) struct Open {
     class: Class,
     /// Frames of each group.
     written: Vec<Written>,
+    /// Size of each payload. It is empty if the messages do not count in the usage.
+    payloads: Vec<usize>,
 }
 
 /// Frames of one fan-out group.
@@ -242,8 +247,9 @@ impl Batch {
         self.beside = false;
         let copies = prepared.sessions.len() + prepared.edges.len();
         self.work.add_bytes(copies * (COPY_WORK_BYTES + message.body.payload.len()) + prepared.named_work_bytes);
+        let counted = prepared.is_counted.then_some(message.body.payload.len());
         match &prepared.groups {
-            Some(groups) => self.send_to_groups(groups, message),
+            Some(groups) => self.send_to_groups(groups, message, counted),
             None if self.open.is_some() => self.scatter(),
             None => {}
         }
@@ -262,7 +268,7 @@ impl Batch {
             };
             let bytes = copy.template.write_into(&mut target.chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
-            append(&mut target.items, frame(bytes), tenant, class, |()| true, || ());
+            append(&mut target.items, Frame { counted, ..frame(bytes) }, tenant, class, |()| true, || ());
         }
         for copy in &prepared.edges {
             let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
@@ -284,7 +290,7 @@ impl Batch {
     }
 
     /// Writes a message once for each group. Copies of the same message for other sessions may follow.
-    fn send_to_groups(&mut self, groups: &Arc<[FanoutGroup]>, message: &Plain<'_>) {
+    fn send_to_groups(&mut self, groups: &Arc<[FanoutGroup]>, message: &Plain<'_>, counted: Option<usize>) {
         if self.open.as_ref().is_some_and(|open| !Arc::ptr_eq(&open.groups, groups)) {
             self.scatter();
         }
@@ -297,9 +303,11 @@ impl Batch {
                 tenant: Arc::clone(message.tenant),
                 class: message.class,
                 written: groups.iter().map(|_| empty()).collect(),
+                payloads: Vec::new(),
             }
         });
         self.expected = 0;
+        open.payloads.extend(counted);
         for (group, Written { chunk, sizes }) in groups.iter().zip(&mut open.written) {
             let bytes = group.template.write_into(chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
@@ -313,9 +321,9 @@ impl Batch {
 
     /// Assigns the frames of fan-out groups to their sessions. Must be called before later frames are collected.
     pub(super) fn scatter(&mut self) {
-        let Some(Open { groups, tenant, class, written }) = self.open.take() else { return };
+        let Some(Open { groups, tenant, class, written, payloads }) = self.open.take() else { return };
         for (group, Written { chunk, sizes }) in groups.iter().zip(written) {
-            let runs = runs(shrunk(chunk), &sizes);
+            let runs = runs(shrunk(chunk), &sizes, &payloads);
             for sub in &group.subs {
                 // All of them, unless the subscription has got a maximum in the meantime.
                 let (taken, is_last) = sub.deliver(sizes.len() as u64);
@@ -324,34 +332,45 @@ impl Batch {
                 }
                 let taken = usize::try_from(taken).unwrap_or(sizes.len());
                 let Some(target) = self.sessions.of(sub.session(), &mut self.expected) else { continue };
-                target.items.extend(first(&runs, &sizes, taken).map(|frame| Item::shared(class, &tenant, frame)));
+                target
+                    .items
+                    .extend(first(&runs, &sizes, &payloads, taken).map(|frame| Item::shared(class, &tenant, frame)));
             }
         }
     }
 }
 
 /// Divides frames in a row into queue entries of at most [`RUN_BYTES_MAX`] bytes. Only a larger frame exceeds that.
-fn runs(mut chunk: Bytes, sizes: &[usize]) -> Vec<QueuedFrame> {
+fn runs(mut chunk: Bytes, sizes: &[usize], payloads: &[usize]) -> Vec<QueuedFrame> {
     let mut runs = Vec::new();
     let mut bytes = 0;
-    let mut frames = 0;
-    for size in sizes {
-        if frames > 0 && bytes + size > RUN_BYTES_MAX {
-            runs.push(QueuedFrame::new(chunk.split_to(bytes)).with_frames(frames));
+    let mut start = 0;
+    for (index, size) in sizes.iter().enumerate() {
+        if index > start && bytes + size > RUN_BYTES_MAX {
+            runs.push(run(chunk.split_to(bytes), start..index, payloads));
             bytes = 0;
-            frames = 0;
+            start = index;
         }
         bytes += size;
-        frames += 1;
     }
-    if frames > 0 {
-        runs.push(QueuedFrame::new(chunk).with_frames(frames));
+    if start < sizes.len() {
+        runs.push(run(chunk, start..sizes.len(), payloads));
     }
     runs
 }
 
+fn run(bytes: Bytes, frames: std::ops::Range<usize>, payloads: &[usize]) -> QueuedFrame {
+    let count = u32::try_from(frames.len()).unwrap_or(u32::MAX);
+    QueuedFrame::new(bytes).with_frames(count).counting(payloads.get(frames).map(|sizes| sizes.iter().sum()))
+}
+
 /// Returns the first `taken` frames of some runs.
-fn first<'r>(runs: &'r [QueuedFrame], sizes: &'r [usize], taken: usize) -> impl Iterator<Item = QueuedFrame> + 'r {
+fn first<'r>(
+    runs: &'r [QueuedFrame],
+    sizes: &'r [usize],
+    payloads: &'r [usize],
+    taken: usize,
+) -> impl Iterator<Item = QueuedFrame> + 'r {
     let mut next = 0;
     runs.iter().map_while(move |run| {
         if next >= taken {
@@ -365,8 +384,7 @@ fn first<'r>(runs: &'r [QueuedFrame], sizes: &'r [usize], taken: usize) -> impl 
 
         // The subscription ends within this run.
         let bytes: usize = sizes.iter().take(taken).skip(start).sum();
-        let part = QueuedFrame::new(run.bytes.slice(..bytes.min(run.bytes.len())));
-        Some(part.with_frames(u32::try_from(taken - start).unwrap_or(u32::MAX)))
+        Some(self::run(run.bytes.slice(..bytes.min(run.bytes.len())), start..taken, payloads))
     })
 }
 
@@ -410,14 +428,15 @@ mod tests {
     fn runs_have_whole_frames_and_end_with_a_subscription() {
         let sizes = [1_000, 2_000, 1_096, 4_200, 10, 20];
         let chunk = Bytes::from((0..sizes.iter().sum()).map(|at: usize| at.to_le_bytes()[0]).collect::<Vec<_>>());
-        let runs = runs(chunk.clone(), &sizes);
+        let runs = runs(chunk.clone(), &sizes, &[2; 6]);
         let shape = |runs: &[QueuedFrame]| runs.iter().map(|run| (run.bytes.len(), run.frames)).collect::<Vec<_>>();
         assert_eq!(shape(&runs), [(4_096, 3), (4_200, 1), (30, 2)]);
         for taken in 0..=sizes.len() {
-            let part: Vec<_> = first(&runs, &sizes, taken).collect();
+            let part: Vec<_> = first(&runs, &sizes, &[2; 6], taken).collect();
             let bytes = part.iter().flat_map(|run| run.bytes.to_vec()).collect::<Vec<_>>();
             assert_eq!(bytes, chunk[..sizes[..taken].iter().sum()], "{taken}");
             assert_eq!(part.iter().map(|run| run.frames as usize).sum::<usize>(), taken);
+            assert_eq!(part.iter().map(|run| run.payload_bytes as usize).sum::<usize>(), 2 * taken);
         }
     }
 }

@@ -3,27 +3,29 @@
 
 use std::sync::Arc;
 
-use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
 use glocal_core::queue::meter::Meter;
 use glocal_core::tenant::Tenant;
+use glocal_core::usage::Volume;
 
 /// Accepted publishes that are not in the tenant's counters yet.
 #[derive(Debug)]
 pub(super) struct Accepted {
     /// Tenant of the session.
-    own: TenantKey,
+    own: Arc<Tenant>,
     meter: Arc<Meter>,
     of: Option<(Arc<Tenant>, Class)>,
     messages: u64,
     bytes: u64,
     unmatched: u64,
+    /// Those of the publishes that do not count in the usage.
+    exempt: Volume,
 }
 
 impl Accepted {
     /// Returns an empty count for a session of the tenant `own`.
-    pub(super) const fn new(own: TenantKey, meter: Arc<Meter>) -> Self {
-        Self { own, meter, of: None, messages: 0, bytes: 0, unmatched: 0 }
+    pub(super) const fn new(own: Arc<Tenant>, meter: Arc<Meter>) -> Self {
+        Self { own, meter, of: None, messages: 0, bytes: 0, unmatched: 0, exempt: Volume { messages: 0, bytes: 0 } }
     }
 
     /// Counts one publish.
@@ -39,6 +41,11 @@ impl Accepted {
         self.unmatched += u64::from(!matched);
     }
 
+    /// Takes the last publish out of the usage.
+    pub(super) const fn exempt(&mut self, payload: &[u8]) {
+        self.exempt.add(Volume::of(payload));
+    }
+
     /// Adds the counts to the counters of the tenant and the session.
     pub(super) fn flush_counters(&mut self) {
         if self.messages == 0 {
@@ -46,7 +53,9 @@ impl Accepted {
         }
         let Some((tenant, class)) = &self.of else { return };
         let counters = tenant.counters().class(*class);
-        if self.own != tenant.key() {
+        let exempt = std::mem::take(&mut self.exempt);
+        self.own.usage().accept(Volume { messages: self.messages - exempt.messages, bytes: self.bytes - exempt.bytes });
+        if self.own.key() != tenant.key() {
             tenant.counters().foreign_published.add(self.messages);
         }
         self.meter.published.add(self.messages);
@@ -78,7 +87,7 @@ mod tests {
             (counters.published.value(), counters.published_bytes.value(), counters.unmatched.value())
         };
         let meter = Arc::<Meter>::default();
-        let mut accepted = Accepted::new(a.key(), Arc::clone(&meter));
+        let mut accepted = Accepted::new(Arc::clone(&a), Arc::clone(&meter));
         accepted.flush_counters();
         accepted.add(&a, Class::Live, 10, true);
         accepted.add(&a, Class::Live, 5, false);
@@ -96,5 +105,6 @@ mod tests {
         assert_eq!((meter.published.value(), meter.published_bytes.value()), (5, 21));
         let foreign = [&a, &b].map(|tenant| tenant.counters().foreign_published.value());
         assert_eq!(foreign, [0, 2], "only messages for another tenant");
+        assert_eq!([&a, &b].map(|tenant| tenant.usage().take()[0]), [5, 0], "the publisher's tenant pays");
     }
 }

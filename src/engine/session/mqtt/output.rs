@@ -12,6 +12,7 @@ use glocal_core::name::{Class, RawName};
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::queue::sched::{Drops, QueuedFrame, SessionLanes};
 use glocal_core::time::Time;
+use glocal_core::usage::Volume;
 use glocal_wire::mqtt::headers::Facts;
 use glocal_wire::mqtt::{Qos, names};
 use glocal_wire::nats::header_value;
@@ -34,6 +35,7 @@ struct Turn<'t> {
     now: Time,
     /// Number of written messages by class.
     written: [u64; 4],
+    delivered: Volume,
 }
 
 impl Turn<'_> {
@@ -93,13 +95,20 @@ impl State {
         let room_bytes_of_tenant = self.client.tenant().memory().room();
         self.outbox.set_room(room_bytes_of_tenant);
         self.reading.set_room(room_bytes_of_tenant);
-        let mut turn = Turn { end: effects.replies.len() + room_bytes, effects, now, written: [0; 4] };
+        let mut turn = Turn {
+            end: effects.replies.len() + room_bytes,
+            effects,
+            now,
+            written: [0; 4],
+            delivered: Volume::default(),
+        };
         self.send_held(&mut turn);
         let is_left = self.send_lanes(&mut turn);
         while self.send_page(&mut turn) {}
         for (class, written) in Class::ALL.into_iter().zip(turn.written).filter(|(_, written)| *written > 0) {
             self.client.tenant().counters().class(class).written.add(written);
         }
+        self.client.tenant().usage().deliver(turn.delivered);
         self.ask_for_page(now, effects);
         self.report_to_store(now);
         self.charge_memory();
@@ -208,7 +217,10 @@ impl State {
         turn.effects.batch.work.add(WORK_SESSION_COPY);
         turn.effects.batch.work.add_bytes(record.bytes());
         match self.outbox.send(record, arrival, &self.peer, turn.now, &mut turn.effects.replies) {
-            Ok(()) => *arrival.class.of_mut(&mut turn.written) += 1,
+            Ok(()) => {
+                *arrival.class.of_mut(&mut turn.written) += 1;
+                turn.delivered.add(Volume::of(record.payload));
+            }
             Err(reason) => self.count_lost(arrival.class, reason, 1),
         }
     }

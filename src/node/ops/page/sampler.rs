@@ -47,6 +47,7 @@ pub(super) struct Samples {
     /// `None` unless this broker is a site.
     pub(super) outlook: Option<Outlook>,
     pub(super) charts: Charts,
+    pub(super) usage: super::usage::Usage,
 }
 
 #[derive(Debug, Default)]

@@ -45,8 +45,12 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "streams" => streams::table(&all, &context.shared.node, &samples.survey, query),
         "copies" => streams::copies(&all, &samples.survey, query),
         "devices" => devices::table(&all, &samples.survey, query),
+        "usage" => samples.usage.table(context, query),
         "brokers" => brokers::table(context, query),
-        _ => Err("the tables are edges, tenants, sessions, queues, streams, copies, devices and brokers".to_owned()),
+        _ => {
+            Err("the tables are edges, tenants, sessions, queues, streams, copies, devices, usage and brokers"
+                .to_owned())
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Query {
-    /// `edges`, `tenants`, `sessions`, `queues`, `streams`, `copies`, `devices` or `brokers`. Empty for none.
+    /// `edges`, `tenants`, `sessions`, `queues`, `streams`, `copies`, `devices`, `usage` or `brokers`. Empty for none.
     pub(super) table: String,
     /// Text that a row must contain, in any case.
     pub(super) find: String,

@@ -89,7 +89,7 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
         return Ok(());
     }
     let (context, tenant) = (context.clone(), tenant.clone());
-    let search = move || context.controller.enrolment.releases.get().map(|releases| releases.without_fleets(&tenant));
+    let search = move || context.controller.enrolment.records.get().map(|records| records.without_fleets(&tenant));
     let found = tokio::task::spawn_blocking(search).await.ok().flatten();
     match found.ok_or("the controller is not running; try again later")?? {
         None => Ok(()),

@@ -233,6 +233,28 @@ export const VIEWS = [
     },
   },
   {
+    name: "usage",
+    title: "Usage",
+    charts: [],
+    table: {
+      name: "usage",
+      title: "This month so far, at this broker and at those that it controls. 'glocal usage' also names incomplete days",
+      hint: "Tenant",
+      sort: "accepted",
+      columns: [
+        { key: "tenant", title: "Tenant" },
+        { key: "accepted", title: "Accepted", number: count },
+        { key: "accepted_bytes", title: "Their payload", number: bytes },
+        { key: "delivered", title: "Delivered", number: count },
+        { key: "delivered_bytes", title: "Their payload", number: bytes },
+        { key: "fetched", title: "Fetched", number: count },
+        { key: "refused", title: "Refused", number: count },
+        { key: "edges", title: "On edges", number: bytes },
+        { key: "stored", title: "Most stored", number: bytes },
+      ],
+    },
+  },
+  {
     name: "brokers",
     title: "Brokers",
     charts: [],

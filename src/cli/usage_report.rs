@@ -1,0 +1,209 @@
+//! `glocal usage`: what each tenant has sent, got and stored in a month or some days.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use glocal_core::limits::USAGE_DAYS_MAX;
+use glocal_core::usage::{By, Day};
+use glocal_enroll::{Chain, api};
+use glocal_fabric::apply::now;
+use glocal_node::usage::{Question, Report, ReportRow, report};
+use serde_json::{Value, json};
+
+use super::control::tenant_id;
+use super::output::{Out, complain};
+use super::spreadsheet::cell;
+use super::token::{Actor, ActorArgs, call};
+use super::usage;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal usage                                        this month so far
+  glocal usage --month 2026-11 --csv > november.csv
+  glocal usage --from 2026-11-01 --to 2026-11-07 --by day
+  glocal usage --by edge --tenant acme                bytes on each edge
+  glocal usage --here                                 only this machine's broker; needs no controller
+
+On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own tenant, as its
+administrator. Days are those of UTC. The figures of today are about a minute old.
+
+Exit codes: 0 the figures are complete, 1 days are missing or marked, or the report has failed, 2 wrong usage.";
+
+/// Number of gaps that the warnings name.
+const GAPS_SHOWN: usize = 20;
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Part {
+    Broker,
+    Day,
+    Edge,
+}
+
+/// Arguments of `glocal usage`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Month, such as 2026-11, or 'last'; the present one by default.
+    #[arg(long, value_name = "MONTH", value_parser = month, conflicts_with_all = ["from", "to"])]
+    month: Option<Day>,
+    /// First day, such as 2026-11-01.
+    #[arg(long, value_name = "DAY", value_parser = day)]
+    from: Option<Day>,
+    /// Last day; today by default.
+    #[arg(long, value_name = "DAY", value_parser = day, requires = "from")]
+    to: Option<Day>,
+    /// Divides the usage of each tenant.
+    #[arg(long, value_enum, value_name = "PART")]
+    by: Option<Part>,
+    /// Shows only this tenant.
+    #[arg(long)]
+    tenant: Option<String>,
+    /// Reads the records of this machine's broker, without the controller's knowledge about tenants and brokers.
+    #[arg(long)]
+    here: bool,
+    /// Prints CSV, for a spreadsheet.
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+    /// Prints JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    actor: ActorArgs,
+}
+
+fn day(text: &str) -> Result<Day, String> {
+    Day::parse(text).ok_or_else(|| "a day of the calendar is needed, such as 2026-11-30".to_owned())
+}
+
+fn month(text: &str) -> Result<Day, String> {
+    if text == "last" {
+        return Ok(Day(Day::of(now()).month().0.0 - 1));
+    }
+    Day::parse(&format!("{text}-01")).ok_or_else(|| "a month is needed, such as 2026-11, or 'last'".to_owned())
+}
+
+impl Args {
+    fn days(&self) -> anyhow::Result<(Day, Day)> {
+        let today = Day::of(now());
+        let (from, to) =
+            self.from.map_or_else(|| self.month.unwrap_or(today).month(), |from| (from, self.to.unwrap_or(today)));
+        if usize::try_from(to.0 - from.0).is_ok_and(|days| days < USAGE_DAYS_MAX) {
+            return Ok((from, to));
+        }
+        Err(usage(format!("from {from} to {to} is no range of 1 to {USAGE_DAYS_MAX} days"), "check --from and --to"))
+    }
+
+    /// Returns the division, and the name of its column.
+    const fn by(&self) -> (By, &'static str) {
+        match self.by {
+            None => (By::Tenant, "tenant"),
+            Some(Part::Broker) => (By::Broker, "broker"),
+            Some(Part::Day) => (By::Day, "day"),
+            Some(Part::Edge) => (By::Edge, "edge"),
+        }
+    }
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let report = fetch(args)?;
+    let (by, part) = args.by();
+    let mut out = Out::new();
+    if args.json {
+        out.json(&document(&report, part))?;
+    } else {
+        let columns = Report::columns(by);
+        let header = ["tenant"].into_iter().chain(args.by.map(|_| part)).chain(columns.iter().copied());
+        let rows = report.rows.iter().map(|row| cells(row, by, &columns, args.csv));
+        if args.csv {
+            out.lines(
+                [header.map(str::to_owned).collect()].into_iter().chain(rows).map(|cells: Vec<_>| cells.join(",")),
+            )?;
+        } else {
+            let header = Vec::from_iter(header.map(|name| name.replace("_messages", "").to_uppercase()));
+            out.table(&Vec::from_iter(header.iter().map(String::as_str)), &Vec::from_iter(rows))?;
+        }
+    }
+    out.flush()?;
+    tell(&report);
+    Ok(if report.gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn fetch(args: &Args) -> anyhow::Result<Report> {
+    let ((from, to), (by, part)) = (args.days()?, args.by());
+    if args.here {
+        let installation = args.actor.installation()?;
+        let own =
+            installation.configured_node()?.context("this machine has no broker; name its directory with --dir")?;
+        let (only, today) = (args.tenant.clone(), Day::of(now()));
+        let question =
+            Question { from, to, today, by, only, removals: BTreeMap::new(), expected: BTreeSet::from([own.clone()]) };
+        return report(&installation.dir, &own, question).with_context(|| installation.dir.display().to_string());
+    }
+    match args.actor.actor()? {
+        Actor::Administrator(options) => {
+            let own = Chain::of(&options).map(|chain| chain.name().tenant.to_string());
+            if let Some((wanted, own)) = args.tenant.as_ref().zip(own.ok()).filter(|(wanted, own)| *wanted != own) {
+                let text = format!("this context is of '{own}', and cannot see the usage of '{wanted}'");
+                return Err(usage(text, "the operator sees all tenants, on the controller's machine"));
+            }
+            let path = format!("{}?from={from}&to={to}&by={part}", api::USAGE);
+            call(&options, async |controller| controller.get(&path).await)
+        }
+        Actor::Operator(control) => control.installation.as_owner(|| {
+            control.decide(|issuer| {
+                let mut report = issuer.usage(&control.installation.dir, (from, to), by, None)?;
+                if let Some(name) = &args.tenant {
+                    // A removed tenant still gets its last bill.
+                    let has_rows = report.rows.iter().any(|row| row.tenant == *name);
+                    let id = if has_rows { name.clone() } else { tenant_id(issuer.plan, name)?.to_string() };
+                    report.rows.retain(|row| row.tenant == id);
+                }
+                Ok(report)
+            })
+        }),
+    }
+}
+
+fn document(report: &Report, part: &str) -> Value {
+    let mut document = json!(report);
+    let rows = document.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten();
+    for row in rows.filter_map(Value::as_object_mut) {
+        row.remove("part").map(|name| row.insert(part.to_owned(), name));
+    }
+    document
+}
+
+fn cells(row: &ReportRow, by: By, columns: &[&str], is_csv: bool) -> Vec<String> {
+    let text = |name: &str| if is_csv { cell(name) } else { name.to_owned() };
+    let tenant = text(&format!("{}{}", row.tenant, if row.removed { " (removed)" } else { "" }));
+    let part = match by {
+        By::Tenant => None,
+        // A day may be a date in the spreadsheet.
+        By::Day => Day::parse(&row.part).map(|day| day.to_string()),
+        By::Broker | By::Edge => Some(text(&row.part)),
+    };
+    let figures = columns.iter().map(|name| row.figures.get(*name).copied().unwrap_or(0).to_string());
+    [tenant].into_iter().chain(part).chain(figures).collect()
+}
+
+fn tell(report: &Report) {
+    let Report { from, to, .. } = report;
+    let state = if report.rows.is_empty() { "nothing was counted" } else { "usage" };
+    let ongoing = if report.ongoing { "; the period is not over, and the last minute is not counted yet" } else { "" };
+    let since = report.counted_since.as_ref().map(|day| format!("; the records begin on {day}")).unwrap_or_default();
+    complain("note", &format!("{state} from {from} to {to} in UTC{since}{ongoing}"));
+    for gap in report.gaps.iter().take(GAPS_SHOWN) {
+        let days = if gap.from == gap.to { gap.from.clone() } else { format!("{} to {}", gap.from, gap.to) };
+        let (kind, cause) = if gap.marked {
+            ("marked", "was killed or restored, so its figures may be too low")
+        } else {
+            ("missing", "has not sent all its records; it is off, cut off, or runs a release before 0.8.0")
+        };
+        complain("warning", &format!("{days} {kind}: {} {cause}", gap.broker));
+    }
+    if let Some(more @ 1..) = report.gaps.len().checked_sub(GAPS_SHOWN) {
+        complain("warning", &format!("{more} more gaps; --json lists all"));
+    }
+}

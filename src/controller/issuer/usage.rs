@@ -1,0 +1,46 @@
+//! Reports the usage of all tenants, or of one, from the controller's copies of all brokers' records.
+
+use std::path::Path;
+
+use glocal_core::limits::USAGE_DAYS_MAX;
+use glocal_core::name::TenantId;
+use glocal_core::usage::{By, Day};
+use glocal_fabric::FileError;
+use glocal_fabric::plan::NodePlan;
+use glocal_node::usage::{Question, Report, report};
+
+use super::{Issuer, Refusal};
+use crate::directory::reports;
+
+impl Issuer<'_> {
+    /// Returns the usage from one day to another. `state_dir` is the controller's.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub fn usage(
+        &self,
+        state_dir: &Path,
+        (from, to): (Day, Day),
+        by: By,
+        only: Option<&TenantId>,
+    ) -> Result<Report, Refusal> {
+        if !usize::try_from(to.0 - from.0).is_ok_and(|days| days < USAGE_DAYS_MAX) {
+            return Err(Refusal::Invalid(format!("a report has 1 to {USAGE_DAYS_MAX} days")));
+        }
+        let own = self.plan.controller().ok_or_else(|| Refusal::NotReady("the plan has no controller".to_owned()))?;
+        let serves = |node: &&NodePlan| {
+            only.is_none_or(|id| self.plan.tenant(id.as_str()).is_some_and(|tenant| self.plan.serves(node, tenant)))
+        };
+        let has_run = |node: &&NodePlan| !node.join || reports::read(self.directory, &node.id).is_some();
+        let question = Question {
+            from,
+            to,
+            today: Day::of(self.now),
+            by,
+            only: only.map(ToString::to_string),
+            removals: self.directory.removed()?.times().clone(),
+            expected: self.plan.nodes.iter().filter(serves).filter(has_run).map(|node| node.id.clone()).collect(),
+        };
+        Ok(report(state_dir, &own.id, question).map_err(FileError::at(state_dir))?)
+    }
+}

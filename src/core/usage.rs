@@ -1,0 +1,128 @@
+//! Usage of each tenant, for bills: what its clients have sent and got, what it stores, and what it sends over edges.
+//!
+//! A broker counts in a [`Tally`], and moves the counts into the [`Record`] of the present day. Each run and each day begins a record with
+//! a random id, and its figures only grow. So a record can be sent twice or come back from a backup, and nothing counts twice. A [`Summary`]
+//! adds the records of all brokers.
+
+mod day;
+mod record;
+mod summary;
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+pub use day::Day;
+pub use record::{Ending, Head, Record, RecordError, Row, split_records};
+pub use summary::{By, Gap, GapKind, Sum, Summary};
+
+use crate::name::prefix::STREAMS_PREFIX;
+
+/// A count that only grows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "docs/USAGE.md defines them")]
+pub enum Figure {
+    AcceptedMessages,
+    AcceptedBytes,
+    DeliveredMessages,
+    DeliveredBytes,
+    FetchedMessages,
+    FetchedBytes,
+    Refused,
+    NotStored,
+}
+
+/// Names of the figures, in their order.
+pub const FIGURES: [&str; 8] = [
+    "accepted_messages",
+    "accepted_bytes",
+    "delivered_messages",
+    "delivered_bytes",
+    "fetched_messages",
+    "fetched_bytes",
+    "refused",
+    "not_stored",
+];
+
+/// A value for each figure.
+pub type Counts = [u64; FIGURES.len()];
+
+/// Messages, and the bytes of their payloads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    /// Number of messages.
+    pub messages: u64,
+    /// Size of their payloads.
+    pub bytes: u64,
+}
+
+impl Volume {
+    /// Returns the volume of one message.
+    #[must_use]
+    pub const fn of(payload: &[u8]) -> Self {
+        Self { messages: 1, bytes: payload.len() as u64 }
+    }
+
+    /// Adds another one.
+    #[inline]
+    pub const fn add(&mut self, more: Self) {
+        self.messages += more.messages;
+        self.bytes += more.bytes;
+    }
+}
+
+/// Counts of one tenant since the last sample. They take no memory before the first one.
+#[derive(Debug, Default)]
+pub struct Tally(OnceLock<Box<[AtomicU64; FIGURES.len()]>>);
+
+impl Tally {
+    /// Adds to a figure.
+    #[inline]
+    pub fn add(&self, figure: Figure, count: u64) {
+        if let Some(counter) = self.0.get_or_init(Box::default).get(figure as usize) {
+            counter.fetch_add(count, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts publishes of the tenant's clients.
+    #[inline]
+    pub fn accept(&self, volume: Volume) {
+        self.add_volume([Figure::AcceptedMessages, Figure::AcceptedBytes], volume);
+    }
+
+    /// Counts messages for the tenant's clients.
+    #[inline]
+    pub fn deliver(&self, volume: Volume) {
+        self.add_volume([Figure::DeliveredMessages, Figure::DeliveredBytes], volume);
+    }
+
+    /// Counts stored messages that clients have asked for one by one.
+    pub fn fetch(&self, volume: Volume) {
+        self.add_volume([Figure::FetchedMessages, Figure::FetchedBytes], volume);
+    }
+
+    #[inline]
+    fn add_volume(&self, [messages, bytes]: [Figure; 2], volume: Volume) {
+        if volume.messages > 0 {
+            self.add(messages, volume.messages);
+            self.add(bytes, volume.bytes);
+        }
+    }
+
+    /// Returns the counts, and begins again at 0.
+    pub fn take(&self) -> Counts {
+        let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
+        self.0.get().map(|counters| counters.each_ref().map(take)).unwrap_or_default()
+    }
+}
+
+/// Returns false for the names of requests to a store, acknowledgements and advisories. A write to a bucket at a site is no such request.
+#[inline]
+#[must_use]
+pub fn is_counted(name: &str) -> bool {
+    let Some(rest) = name.strip_prefix(STREAMS_PREFIX) else { return true };
+    let after_api = rest.split_once("API.").map_or("", |(_, after)| after);
+    after_api.starts_with("$KV.") || after_api.starts_with("$O.")
+}
+
+#[cfg(test)]
+mod tests;

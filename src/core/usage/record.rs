@@ -1,0 +1,273 @@
+//! The usage at one broker in one part of a day, and its text. `docs/FORMATS.md` has the layout.
+//!
+//! A later line replaces an earlier one of the same tenant. So a broker appends only the tenants that have changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use super::{Counts, Day};
+use crate::format::{self, NewerFormat};
+use crate::limits::USAGE_PAUSE_DAYS_MAX;
+
+const MAGIC: &str = "glocal-usage ";
+const VERSION: u64 = 1;
+/// Longest name of a tenant, store or edge that a record may have, in bytes.
+const NAME_BYTES: usize = 200;
+
+/// The way in which a record has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ending {
+    /// The broker still counts in it.
+    #[default]
+    Open,
+    /// The broker has run until the next day.
+    Midnight,
+    /// The broker was stopped, or was off all day.
+    Stopped,
+    /// The broker was killed or restored, so its last counts are missing.
+    Killed,
+    /// The day lies between a killed record and the next start. After a restore, the broker may have run on it.
+    Unknown,
+}
+
+const ENDINGS: [(Ending, &str); 5] = [
+    (Ending::Open, "open"),
+    (Ending::Midnight, "midnight"),
+    (Ending::Stopped, "stopped"),
+    (Ending::Killed, "killed"),
+    (Ending::Unknown, "unknown"),
+];
+
+/// All of a record but its rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Head {
+    /// Its day.
+    pub day: Day,
+    /// Random number.
+    pub id: u32,
+    /// True if the broker's previous record was killed.
+    pub follows_loss: bool,
+    /// Number of its changes.
+    pub revision: u64,
+    /// Its end.
+    pub ending: Ending,
+}
+
+impl Head {
+    /// Returns its name among the records of a broker.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{}.{:08x}", self.day, self.id)
+    }
+
+    fn line(&self) -> String {
+        let ending = ENDINGS.iter().find(|(ending, _)| *ending == self.ending).map_or("", |(_, word)| word);
+        format!("= {} {:08x} {} {} {ending}\n", self.day, self.id, u8::from(self.follows_loss), self.revision)
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let [day, id, follows_loss, revision, ending] = Vec::from_iter(line.split(' '))[..] else { return None };
+        Some(Self {
+            day: Day::parse(day)?,
+            id: u32::from_str_radix(id, 16).ok()?,
+            follows_loss: follows_loss == "1",
+            revision: revision.parse().ok()?,
+            ending: ENDINGS.iter().find(|(_, word)| *word == ending)?.0,
+        })
+    }
+}
+
+/// Usage of one tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Row {
+    /// The figures.
+    pub counts: Counts,
+    /// Name of the tenant's store at this broker, with its highest size in bytes.
+    pub stored: Option<(String, u64)>,
+    /// Bytes of messages that this broker has sent over each edge.
+    pub edges: BTreeMap<String, u64>,
+}
+
+/// A row within its text.
+pub(super) struct Line<'t> {
+    pub(super) tenant: &'t str,
+    pub(super) since: i64,
+    pub(super) counts: Counts,
+    pub(super) stored: Option<(&'t str, u64)>,
+    pub(super) edges: Vec<(&'t str, u64)>,
+}
+
+impl<'t> Line<'t> {
+    pub(super) fn parse(text: &'t str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let tenant = name(words.next()?)?;
+        let since = words.next()?.parse().ok()?;
+        let mut counts = Counts::default();
+        for count in &mut counts {
+            *count = words.next()?.parse().ok()?;
+        }
+        let pair =
+            |word: &'t str| word.split_once('=').and_then(|(key, bytes)| Some((name(key)?, bytes.parse().ok()?)));
+        let stored = match words.next()? {
+            "-" => None,
+            word => Some(pair(word)?),
+        };
+        Some(Self { tenant, since, counts, stored, edges: words.map(pair).collect::<Option<_>>()? })
+    }
+}
+
+fn name(word: &str) -> Option<&str> {
+    ((1..=NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())).then_some(word)
+}
+
+/// Reason why a text is no record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecordError {
+    /// A later release has written it.
+    #[error(transparent)]
+    Newer(#[from] NewerFormat),
+    /// It has no whole beginning.
+    #[error("is no record of usage")]
+    Damaged,
+}
+
+/// Returns the text after the line with the version.
+pub(super) fn body(text: &str) -> Result<&str, RecordError> {
+    let (version, rest) =
+        text.strip_prefix(MAGIC).and_then(|rest| rest.split_once('\n')).ok_or(RecordError::Damaged)?;
+    format::check(version.parse().map_err(|_| RecordError::Damaged)?, VERSION)?;
+    Ok(rest)
+}
+
+/// Returns the head in a line, if it is one.
+pub(super) fn head_in(line: &str) -> Option<Head> {
+    Head::parse(line.strip_prefix("= ")?)
+}
+
+/// Splits the texts of several records.
+pub fn split_records(text: &str) -> impl Iterator<Item = &str> {
+    let starts = text.match_indices(MAGIC).map(|(at, _)| at);
+    let mut starts = starts.filter(|at| *at == 0 || text.as_bytes().get(at - 1) == Some(&b'\n')).peekable();
+    std::iter::from_fn(move || text.get(starts.next()?..starts.peek().copied().unwrap_or(text.len())))
+}
+
+/// A tenant's id, and the time before which the bundle revokes whole regions of it. A tenant that is added again has the time of its removal
+/// there, so it counts apart from the earlier one, whatever the broker's clock shows.
+type Key = (String, i64);
+
+/// The usage at one broker in one part of a day.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// Its head.
+    pub head: Head,
+    rows: BTreeMap<Key, Row>,
+    /// Rows that have changed since the last text.
+    changed: BTreeSet<Key>,
+}
+
+impl Record {
+    /// Begins a record.
+    #[must_use]
+    pub fn new(day: Day, id: u32) -> Self {
+        Self { head: Head { day, id, ..Head::default() }, ..Self::default() }
+    }
+
+    /// Reads a text up to its last whole change. A crash can leave anything behind that.
+    ///
+    /// # Errors
+    /// [`RecordError`].
+    pub fn parse(text: &str) -> Result<Self, RecordError> {
+        let (mut head, mut rows, mut unconfirmed) = (None, BTreeMap::new(), Vec::new());
+        for line in body(text)?.split_inclusive('\n').map_while(|line| line.strip_suffix('\n')) {
+            if let Some(found) = head_in(line) {
+                head = Some(found);
+                rows.extend(unconfirmed.drain(..));
+                continue;
+            }
+            let Some(Line { tenant, since, counts, stored, edges }) = Line::parse(line) else { break };
+            let owned = |(name, bytes): (&str, u64)| (name.to_owned(), bytes);
+            let row = Row { counts, stored: stored.map(owned), edges: edges.into_iter().map(owned).collect() };
+            unconfirmed.push(((tenant.to_owned(), since), row));
+        }
+        Ok(Self { head: head.ok_or(RecordError::Damaged)?, rows, changed: BTreeSet::new() })
+    }
+
+    /// Adds a sample of one tenant.
+    pub fn add(&mut self, tenant: &str, since: i64, sample: Row) {
+        let key = (tenant.to_owned(), since);
+        let peak = self.rows.get(&key).and_then(|row| row.stored.as_ref()).map_or(0, |(_, bytes)| *bytes);
+        let stored = sample.stored.filter(|(_, bytes)| *bytes > peak);
+        if stored.is_none() && sample.counts == Counts::default() && sample.edges.is_empty() {
+            return;
+        }
+        let row = self.rows.entry(key.clone()).or_default();
+        row.counts.iter_mut().zip(sample.counts).for_each(|(count, more)| *count = count.saturating_add(more));
+        row.stored = stored.or(row.stored.take());
+        for (edge, more) in sample.edges {
+            let bytes = row.edges.entry(edge).or_default();
+            *bytes = bytes.saturating_add(more);
+        }
+        self.changed.insert(key);
+    }
+
+    /// Returns the text to append for the changes since the last call, if there were any.
+    pub fn take_changes(&mut self) -> Option<String> {
+        if self.changed.is_empty() {
+            return None;
+        }
+        self.head.revision += 1;
+        let changed = std::mem::take(&mut self.changed);
+        Some(lines(changed.iter().filter_map(|key| self.rows.get_key_value(key))) + &self.head.line())
+    }
+
+    /// Returns the whole text, with one line for each tenant.
+    #[must_use]
+    pub fn text(&self) -> String {
+        format!("{MAGIC}{VERSION}\n{}{}", lines(self.rows.iter()), self.head.line())
+    }
+
+    /// Returns the records for the days between this one and `next`, on which the broker has not counted. Stored bytes carry over.
+    pub fn fill_pause(&self, next: Day, mut random: impl FnMut() -> u32) -> Vec<Self> {
+        if next.0 - self.head.day.0 > USAGE_PAUSE_DAYS_MAX {
+            return Vec::new();
+        }
+        let ending = if self.head.ending == Ending::Killed { Ending::Unknown } else { Ending::Stopped };
+        let stored =
+            |(key, row): (&Key, &Row)| Some((key.clone(), Row { stored: Some(row.stored.clone()?), ..Row::default() }));
+        let of_day = |day| Self {
+            head: Head { day, id: random(), ending, ..Head::default() },
+            rows: self.rows.iter().filter_map(stored).collect(),
+            changed: BTreeSet::new(),
+        };
+        Day(self.head.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
+    }
+
+    /// Returns the better of two versions of a record. The one that a restored broker has ended may lack counts that the other has.
+    #[must_use]
+    pub fn merged(self, other: Self) -> Self {
+        let rank = |one: &Self| (one.head.revision, !matches!(one.head.ending, Ending::Open | Ending::Killed));
+        let (mut better, worse) = if rank(&other) > rank(&self) { (other, self) } else { (self, other) };
+        if better.head.ending == Ending::Open && worse.head.ending != Ending::Open {
+            better.head.ending = Ending::Killed;
+        }
+        better
+    }
+}
+
+fn lines<'r>(rows: impl Iterator<Item = (&'r Key, &'r Row)>) -> String {
+    let mut text = String::new();
+    for ((tenant, since), Row { counts, stored, edges }) in rows {
+        let _ = write!(text, "{tenant} {since}");
+        for count in counts {
+            let _ = write!(text, " {count}");
+        }
+        if stored.is_none() {
+            text.push_str(" -");
+        }
+        for (name, bytes) in stored.iter().map(|(store, bytes)| (store, bytes)).chain(edges) {
+            let _ = write!(text, " {name}={bytes}");
+        }
+        text.push('\n');
+    }
+    text
+}

@@ -1,0 +1,53 @@
+//! Builds the web page's table of the present month's usage.
+
+use std::collections::BTreeSet;
+
+use glocal_core::limits::USAGE_SAMPLE_MS;
+use glocal_core::time::Time;
+use glocal_core::usage::{By, Day};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::table::{self, Cell, Column, Query};
+use crate::context::Context;
+use crate::trust::unix_now;
+use crate::usage::{Question, ReportRow, report};
+
+/// The rows of the last report, and the time until which they are used. A report can take seconds.
+#[derive(Debug, Default)]
+pub(super) struct Usage(Mutex<Option<(Time, Vec<ReportRow>)>>);
+
+fn figure(row: &ReportRow, name: &str) -> Cell<'static> {
+    Cell::count(row.figures.get(name).copied().unwrap_or(0))
+}
+
+impl Usage {
+    pub(super) fn table(&self, context: &Context, query: &Query) -> Result<Value, String> {
+        let columns: &[Column<ReportRow>] = &[
+            ("tenant", |row| Cell::text(format!("{}{}", row.tenant, if row.removed { " (removed)" } else { "" }))),
+            ("accepted", |row| figure(row, "accepted_messages")),
+            ("accepted_bytes", |row| figure(row, "accepted_bytes")),
+            ("delivered", |row| figure(row, "delivered_messages")),
+            ("delivered_bytes", |row| figure(row, "delivered_bytes")),
+            ("fetched", |row| figure(row, "fetched_messages")),
+            ("refused", |row| figure(row, "refused")),
+            ("edges", |row| figure(row, "edge_bytes")),
+            ("stored", |row| figure(row, "peak_stored_bytes")),
+        ];
+        let mut known = self.0.lock();
+        let now = context.clock.now();
+        if known.as_ref().is_none_or(|(until, _)| now >= *until) {
+            *known = Some((now.plus_millis(USAGE_SAMPLE_MS), rows(context)?));
+        }
+        table::select(known.iter().flat_map(|(_, rows)| rows.iter().cloned()), columns, query, 0)
+    }
+}
+
+fn rows(context: &Context) -> Result<Vec<ReportRow>, String> {
+    let today = Day::of(unix_now());
+    let (from, to) = today.month();
+    let removals = context.controller.enrolment.records.get().map(|records| records.removals()).unwrap_or_default();
+    let question = Question { from, to, today, by: By::Tenant, only: None, removals, expected: BTreeSet::new() };
+    let report = report(&context.config().state_dir, &context.shared.node, question);
+    Ok(report.map_err(|error| format!("the records of usage cannot be read: {error}"))?.rows)
+}

@@ -1,0 +1,225 @@
+//! Moves the counts of a running broker into its record. A failed write loses nothing while the broker runs, because the record is in memory.
+
+use std::collections::BTreeMap;
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::access::bundle::Revocation;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::USAGE_SAMPLE_MS;
+use glocal_core::name::SiteName;
+use glocal_core::tenant::Tenant;
+use glocal_core::usage::{Day, Ending, Figure, Record, RecordError, Row};
+use glocal_stream::home::Survey;
+use parking_lot::Mutex;
+
+use super::Shelf;
+use crate::context::Context;
+use crate::os::random::rand_u64;
+use crate::trust::unix_now;
+
+/// Size of the appended changes from which the file is written anew, in bytes, if that is also a few times the size of the record.
+const APPENDED_BYTES: usize = 256 * 1024;
+/// Interval at which the task looks for a new day or a new bundle.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Handle of a broker's record.
+#[derive(Clone, Debug)]
+pub(crate) struct Meter(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    shelf: Shelf,
+    record: Record,
+    /// Finished records that are not on the shelf yet.
+    unshelved: Vec<Record>,
+    /// Bytes that may still be appended. With `None`, the file must be written anew.
+    room: Option<usize>,
+    /// Values at the last sample, unless they were 0.
+    refusals: BTreeMap<TenantKey, u64>,
+    since: BTreeMap<TenantKey, i64>,
+    has_failed: bool,
+}
+
+fn random_id() -> u32 {
+    u32::try_from(rand_u64() >> 32).unwrap_or(0)
+}
+
+impl Meter {
+    /// Ends the record of the previous run, and begins one.
+    pub(crate) fn start(context: &Context) -> Self {
+        let shelf = Shelf::own(&context.config().state_dir);
+        let mut record = Record::new(Day::of(unix_now()), random_id());
+        let mut unshelved = Vec::new();
+        match shelf.current() {
+            Ok(None) => {}
+            Ok(Some(Ok(mut previous))) => {
+                if previous.head.ending == Ending::Open {
+                    previous.head.ending = Ending::Killed;
+                }
+                record.head.follows_loss = previous.head.ending == Ending::Killed;
+                unshelved = previous.fill_pause(record.head.day, random_id);
+                unshelved.push(previous);
+            }
+            unreadable => {
+                set_aside(&shelf, unreadable);
+                record.head.follows_loss = true;
+            }
+        }
+        let since = context.shared.tenants().iter().map(|tenant| (tenant.key(), since_of(tenant))).collect::<Vec<_>>();
+        let since = since.into_iter().filter(|(_, since)| *since != 0).collect();
+        let mut state =
+            State { shelf, record, unshelved, room: None, refusals: BTreeMap::new(), since, has_failed: false };
+        state.save();
+        let meter = Self(Arc::new(Mutex::new(state)));
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(meter.clone().run(context.clone())));
+        meter
+    }
+
+    async fn run(self, context: Context) {
+        let circumstances = || (Day::of(unix_now()), context.trust().bundle().head().version);
+        let mut known = circumstances();
+        // The first sample has the stored bytes.
+        let mut due = context.clock.now();
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let present = circumstances();
+            if present == known && context.clock.now() < due {
+                continue;
+            }
+            // A new day also needs a sample soon, for its stored bytes.
+            due = context.clock.now().plus_millis(if present.0 == known.0 { USAGE_SAMPLE_MS } else { 0 });
+            known = present;
+            let survey = context.streams.survey().await;
+            let (meter, context) = (self.clone(), context.clone());
+            let sample = move || meter.0.lock().sample(&context, survey.as_ref(), Some(present.0));
+            let _ = tokio::task::spawn_blocking(sample).await;
+        }
+    }
+
+    /// Writes the last counts. No client may be left.
+    pub(crate) fn stop(&self, context: &Context, survey: Option<&Survey>) {
+        self.0.lock().sample(context, survey, None);
+    }
+}
+
+/// Keeps a file that this release cannot read, so that nothing overwrites it.
+fn set_aside(shelf: &Shelf, result: io::Result<Option<Result<Record, RecordError>>>) {
+    let cause = match result {
+        Ok(read) => read.and_then(Result::err).map(|error| error.to_string()).unwrap_or_default(),
+        Err(error) => error.to_string(),
+    };
+    let file = shelf.current_file();
+    let kept = file.with_file_name(format!("unreadable-{:08x}", random_id()));
+    let outcome = glocal_files::rename(&file, &kept)
+        .map_or_else(|error| error.to_string(), |()| format!("it is now {}", kept.display()));
+    tracing::warn!("{}: {cause}; its usage is not counted: {outcome}", file.display());
+}
+
+/// Returns the time that tells a tenant from a removed one with its id.
+fn since_of(tenant: &Tenant) -> i64 {
+    let of_region = |revocation: &Revocation| match revocation {
+        Revocation::IssuedBefore { agent: None, before, .. } => Some(before.0),
+        _ => None,
+    };
+    tenant.section().revocations.iter().filter_map(of_region).max().unwrap_or(0)
+}
+
+impl State {
+    /// Without `today`, the record ends.
+    fn sample(&mut self, context: &Context, survey: Option<&Survey>, today: Option<Day>) {
+        if self.record.head.ending != Ending::Open {
+            return;
+        }
+        let mut edges = BTreeMap::<TenantKey, BTreeMap<String, u64>>::new();
+        for link in context.shared.links().iter() {
+            for (tenant, bytes) in link.inbox().with(|lanes| lanes.take_sent()) {
+                *edges.entry(tenant.own()).or_default().entry(link.edge().name().to_string()).or_default() += bytes;
+            }
+        }
+        for tenant in context.shared.tenants().iter_ever() {
+            let key = tenant.key();
+            let bytes =
+                survey.and_then(|survey| survey.storage(key)).map(|storage| storage.bytes).filter(|bytes| *bytes > 0);
+            let store = |bytes| {
+                let section = tenant.section();
+                Some((SiteName::store_name(section.store_at(&context.shared.node)?.site).to_owned(), bytes))
+            };
+            self.count_refusals(tenant);
+            let row = Row {
+                counts: tenant.usage().take(),
+                stored: bytes.and_then(store),
+                edges: edges.remove(&key).unwrap_or_default(),
+            };
+            // These counts are from before a change of the bundle.
+            let since = match since_of(tenant) {
+                0 => self.since.remove(&key),
+                since => self.since.insert(key, since),
+            };
+            if row != Row::default() {
+                self.record.add(tenant.id().as_str(), since.unwrap_or(0), row);
+            }
+        }
+        if today != Some(self.record.head.day) {
+            self.end_record(today);
+        }
+        self.save();
+    }
+
+    fn count_refusals(&mut self, tenant: &Tenant) {
+        let counters = tenant.counters();
+        let reasons = counters.denials_by_reason().map(|(reason, _): (Deny, _)| reason);
+        let all: u64 = reasons.map(|reason| counters.denials(Access::Write, reason)).sum();
+        if all > 0 {
+            let known = self.refusals.insert(tenant.key(), all).unwrap_or(0);
+            tenant.usage().add(Figure::Refused, all - known);
+        }
+    }
+
+    fn end_record(&mut self, next: Option<Day>) {
+        self.record.take_changes();
+        self.record.head.ending = if next.is_some() { Ending::Midnight } else { Ending::Stopped };
+        self.unshelved.push(self.record.clone());
+        if let Some(day) = next {
+            self.unshelved.extend(self.record.fill_pause(day, random_id));
+            self.record = Record::new(day, random_id());
+        }
+        self.room = None;
+    }
+
+    fn save(&mut self) {
+        let result = self.write();
+        if let Err(error) = &result {
+            self.room = None;
+            if !self.has_failed {
+                tracing::warn!("the usage of tenants is not saved, and waits in memory: {error}");
+            }
+        }
+        self.has_failed = result.is_err();
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let changes = self.record.take_changes();
+        // The file of the current record is replaced only when the shelf has its predecessor.
+        let has_finished = !self.unshelved.is_empty();
+        while let Some(record) = self.unshelved.last() {
+            self.shelf.put(record.clone())?;
+            self.unshelved.pop();
+        }
+        let changes = changes.unwrap_or_default();
+        self.room = self.room.and_then(|room| room.checked_sub(changes.len()));
+        if self.room.is_none() {
+            let text = self.record.text();
+            self.shelf.write(&self.shelf.current_file(), &text)?;
+            self.room = Some(APPENDED_BYTES.max(4 * text.len()));
+        } else if !changes.is_empty() {
+            let mut file = OpenOptions::new().append(true).open(self.shelf.current_file())?;
+            file.write_all(changes.as_bytes())?;
+            file.sync_data()?;
+        }
+        if has_finished { self.shelf.keep_latest_days() } else { Ok(()) }
+    }
+}

@@ -1,0 +1,178 @@
+//! Reports the usage of some days from the records in a `state_dir`. The broker need not run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use glocal_core::name::NodeId;
+use glocal_core::time::UnixTime;
+use glocal_core::usage::{By, Day, FIGURES, GapKind, Sum, Summary};
+use serde::{Deserialize, Serialize};
+
+use super::Shelf;
+
+/// Subject of a report.
+#[derive(Clone, Debug)]
+pub struct Question {
+    /// First day.
+    pub from: Day,
+    /// Last day.
+    pub to: Day,
+    /// The present day.
+    pub today: Day,
+    /// Division into rows.
+    pub by: By,
+    /// The only tenant that the reader may see.
+    pub only: Option<String>,
+    /// Time of the last removal of each tenant.
+    pub removals: BTreeMap<String, UnixTime>,
+    /// Brokers that should have records up to today.
+    pub expected: BTreeSet<NodeId>,
+}
+
+/// Usage of some days. It is the JSON of `glocal usage`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// First day.
+    pub from: String,
+    /// Last day.
+    pub to: String,
+    /// Day of the oldest record, if that is after the first day.
+    pub counted_since: Option<String>,
+    /// True if the last day is not over.
+    pub ongoing: bool,
+    /// The sums.
+    pub rows: Vec<ReportRow>,
+    /// Days whose figures may be too low.
+    pub gaps: Vec<ReportGap>,
+}
+
+/// Usage of one tenant, or a part of it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReportRow {
+    /// Tenant id.
+    pub tenant: String,
+    /// True if this tenant was removed.
+    pub removed: bool,
+    /// Name of the broker, day or edge.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub part: String,
+    /// The figures by their names.
+    #[serde(flatten)]
+    pub figures: BTreeMap<String, u64>,
+}
+
+/// Days in a row on which one broker's figures may be too low.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReportGap {
+    /// Name of the broker.
+    pub broker: String,
+    /// True if counts are lost. Otherwise they may still come.
+    pub marked: bool,
+    /// First day.
+    pub from: String,
+    /// Last day.
+    pub to: String,
+}
+
+impl Report {
+    /// Returns the names of the figures in its rows, in their order.
+    #[must_use]
+    pub fn columns(by: By) -> Vec<&'static str> {
+        if by == By::Edge {
+            return vec!["edge_bytes"];
+        }
+        [&FIGURES[..], &["edge_bytes", "peak_stored_bytes", "stored_byte_days"]].concat()
+    }
+}
+
+fn row(sum: Sum, by: By) -> ReportRow {
+    let counts = sum.counts.into_iter().filter(|_| by != By::Edge);
+    let values = counts.chain([sum.edge_bytes, sum.peak_stored_bytes, sum.stored_byte_days]);
+    let figures = Report::columns(by).into_iter().map(str::to_owned).zip(values).collect();
+    ReportRow { tenant: sum.tenant, removed: sum.is_removed, part: sum.part, figures }
+}
+
+/// The records of one broker.
+struct Source {
+    broker: NodeId,
+    shelf: Shelf,
+    names: Vec<(Day, String)>,
+    /// Day and text of the record in which this broker counts.
+    current: Option<(Day, String)>,
+}
+
+impl Source {
+    fn days(&self) -> impl Iterator<Item = Day> {
+        self.names.iter().chain(&self.current).map(|(day, _)| *day)
+    }
+}
+
+fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::Result<Vec<Source>> {
+    let shelf = Shelf::own(state_dir);
+    // The broker shelves a record before it begins the next one. In this order, a record is never missed.
+    let current = shelf.current()?.and_then(Result::ok);
+    let names = shelf.list()?;
+    let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.head.name()));
+    let current = current.map(|record| (record.head.day, record.text()));
+    let mut sources = vec![Source { broker: own.clone(), shelf, names, current }];
+    let others: BTreeSet<_> = Shelf::brokers(state_dir)?.into_iter().chain(expected.iter().cloned()).collect();
+    for broker in others.into_iter().filter(|broker| broker != own) {
+        let shelf = Shelf::of(state_dir, &broker);
+        sources.push(Source { broker, names: shelf.list()?, shelf, current: None });
+    }
+    Ok(sources)
+}
+
+/// Adds the records in the `state_dir` of the broker `own`.
+///
+/// # Errors
+/// The error of a directory. A record that cannot be read marks its day.
+pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<Report> {
+    let Question { from, to, today, by, only, removals, expected } = question;
+    let sources = sources(state_dir, own, &expected)?;
+    let is_narrow = only.is_some();
+    let mut summary = Summary::new(by, only, removals);
+    let mut shown = BTreeSet::new();
+    for day in from.through(to) {
+        for Source { broker, shelf, names, current } in &sources {
+            let first = names.partition_point(|(other, _)| *other < day);
+            let of_day = names.iter().skip(first).take_while(|(other, _)| *other == day);
+            // An upload may have finished an open record meanwhile.
+            let read = |name: &str| shelf.text(name).or_else(|_| shelf.text(name.trim_end_matches(".open")));
+            let texts = of_day.map(|(_, name)| read(name).unwrap_or_default());
+            for text in texts.chain(current.clone().filter(|(other, _)| *other == day).map(|(_, text)| text)) {
+                if summary.add(&broker.to_string(), day, &text) {
+                    shown.insert(broker);
+                }
+            }
+        }
+    }
+
+    // A tenant learns nothing about the brokers of others.
+    let is_known = |source: &&Source| !is_narrow || expected.contains(&source.broker) || shown.contains(&source.broker);
+    let began = sources.iter().filter(is_known).flat_map(Source::days).min().unwrap_or(today);
+    let mut gaps = Vec::new();
+    for source in sources.iter().filter(is_known) {
+        let (first, latest) = (source.days().min(), source.days().max());
+        let last = if expected.contains(&source.broker) { latest.max(Some(today)) } else { latest };
+        let Some(last) = last else { continue };
+        let days = first.unwrap_or(began).max(from).through(last.min(to));
+        // A clock that was ahead leaves records of days that have not come yet.
+        let days = days.filter(|day| *day <= today);
+        gaps.extend(summary.gaps(&source.broker.to_string(), days, latest, today).into_iter().map(|gap| ReportGap {
+            broker: gap.broker,
+            marked: gap.kind == GapKind::Marked,
+            from: gap.from.to_string(),
+            to: gap.to.to_string(),
+        }));
+    }
+    Ok(Report {
+        from: from.to_string(),
+        to: to.to_string(),
+        counted_since: (began > from).then(|| began.to_string()),
+        ongoing: to >= today,
+        rows: summary.finish().into_iter().map(|sum| row(sum, by)).collect(),
+        gaps,
+    })
+}

@@ -1,0 +1,151 @@
+//! The files with the records of one broker: its own, or their copies at the controller.
+//!
+//! A finished record is `<day>.<id>`, and never changes. The broker appends to `current`, and the controller keeps its copy of that as
+//! `<day>.<id>.open`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use glocal_core::limits::{USAGE_DAYS_MAX, USAGE_KEPT_BYTES_MAX, USAGE_KEPT_RECORDS_MAX};
+use glocal_core::name::NodeId;
+use glocal_core::usage::{Day, Ending, Record, RecordError};
+use glocal_files::SECRET;
+
+/// Name of the directory in `state_dir`.
+pub const DIRECTORY: &str = "usage";
+const CURRENT: &str = "current";
+const BROKERS: &str = "brokers";
+const OPEN: &str = ".open";
+
+/// Directory with the records of one broker.
+#[derive(Clone, Debug)]
+pub struct Shelf(PathBuf);
+
+impl Shelf {
+    /// Returns the broker's own.
+    #[must_use]
+    pub fn own(state_dir: &Path) -> Self {
+        Self(state_dir.join(DIRECTORY))
+    }
+
+    /// Returns the controller's copy of another broker's.
+    #[must_use]
+    pub fn of(state_dir: &Path, broker: &NodeId) -> Self {
+        Self(state_dir.join(DIRECTORY).join(BROKERS).join(broker.to_string()))
+    }
+
+    /// Returns the brokers of which there are copies.
+    pub(super) fn brokers(state_dir: &Path) -> io::Result<Vec<NodeId>> {
+        let all = state_dir.join(DIRECTORY).join(BROKERS);
+        let mut brokers = Vec::new();
+        for region in names_in(&all)? {
+            let names = names_in(&all.join(&region))?;
+            brokers.extend(names.iter().filter_map(|name| NodeId::parse(&format!("{region}/{name}")).ok()));
+        }
+        Ok(brokers)
+    }
+
+    /// Returns the names of all records with their days, oldest first.
+    pub(super) fn list(&self) -> io::Result<Vec<(Day, String)>> {
+        let names = names_in(&self.0)?;
+        // A crash can leave the open copy beside the finished one.
+        let is_replaced = |name: &String| name.strip_suffix(OPEN).is_some_and(|finished| names.contains(finished));
+        let dated = |name: &String| Some((Day::parse(name.split_once('.')?.0)?, name.clone()));
+        Ok(names.iter().filter(|name| !is_replaced(name)).filter_map(dated).collect())
+    }
+
+    /// Returns the names of the finished records from a day on.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn finished(&self, from: Day) -> io::Result<BTreeSet<String>> {
+        let all = self.list()?.into_iter();
+        Ok(all.filter(|(day, name)| *day >= from && !name.ends_with(OPEN)).map(|(_, name)| name).collect())
+    }
+
+    /// Returns the text of a record.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn text(&self, name: &str) -> io::Result<String> {
+        let bytes = std::fs::read(self.0.join(name))?;
+        Ok(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+    }
+
+    /// Returns `None` if there is no such file.
+    pub(super) fn read(&self, name: &str) -> io::Result<Option<Result<Record, RecordError>>> {
+        match self.text(name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            text => Ok(Some(Record::parse(&text?))),
+        }
+    }
+
+    /// Returns the record in which the broker counts, or has counted last.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn current(&self) -> io::Result<Option<Result<Record, RecordError>>> {
+        self.read(CURRENT)
+    }
+
+    pub(super) fn current_file(&self) -> PathBuf {
+        self.0.join(CURRENT)
+    }
+
+    /// Stores a record, unless a better version is there.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn put(&self, mut record: Record) -> io::Result<()> {
+        let name = record.head.name();
+        let open_name = format!("{name}{OPEN}");
+        let known = [self.read(&name)?, self.read(&open_name)?];
+        let had_open = known[1].is_some();
+        for known in known.into_iter().flatten().flatten() {
+            record = known.merged(record);
+        }
+        let is_open = record.head.ending == Ending::Open;
+        self.write(&self.0.join(if is_open { &open_name } else { &name }), &record.text())?;
+        if had_open && !is_open { glocal_files::remove(&self.0.join(open_name)) } else { Ok(()) }
+    }
+
+    pub(super) fn write(&self, file: &Path, text: &str) -> io::Result<()> {
+        glocal_files::make_secret_directories(&self.0)?;
+        glocal_files::replace(file, text.as_bytes(), SECRET)
+    }
+
+    /// Deletes all but the records of the latest days. It counts days, and reads no clock, so a wrong one deletes nothing.
+    pub(super) fn keep_latest_days(&self) -> io::Result<()> {
+        let all = self.list()?;
+        let days: BTreeSet<_> = all.iter().map(|(day, _)| *day).collect();
+        let Some(last_old) = days.iter().nth_back(USAGE_DAYS_MAX) else { return Ok(()) };
+        all.iter().filter(|(day, _)| day <= last_old).try_for_each(|(_, name)| glocal_files::remove(&self.0.join(name)))
+    }
+
+    /// Deletes the oldest copies beyond the controller's limits for one broker. Returns their number.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn keep_within_limits(&self) -> io::Result<usize> {
+        let (mut bytes, mut deleted) = (0, 0);
+        for (index, (_, name)) in self.list()?.iter().rev().enumerate() {
+            let file = self.0.join(name);
+            bytes += file.metadata()?.len();
+            if index >= USAGE_KEPT_RECORDS_MAX || bytes > USAGE_KEPT_BYTES_MAX {
+                glocal_files::remove(&file)?;
+                deleted += 1;
+            }
+        }
+        Ok(deleted)
+    }
+}
+
+fn names_in(directory: &Path) -> io::Result<BTreeSet<String>> {
+    match directory.read_dir() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(BTreeSet::new())
+        }
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+    }
+}
