@@ -47,7 +47,7 @@ work() {
     for pid in "${pids[@]}"; do wait "$pid" || return; done
 }
 restart() { stop_broker "$1" "${2:-TERM}" && start_broker "$1"; }
-edges_are_up() { same "$(on hq edges --json | jq '[.. | objects | select(.up == true)] | length')" 2; }
+edges_are_up() { same "$({ on hq status --json || true; } | jq '[.edges[] | select(.up)] | length')" 2; }
 
 read -ra OPTIONS < <(ports_of "${PORTS[0]}")
 must 'hq starts' start_broker hq init "${OPTIONS[@]}" --enroll-port $((PORTS[0] + 3)) "${TENANTS[@]/#/--tenant=}"
@@ -94,8 +94,8 @@ must 'hq returns' start_broker hq
 check "each figure equals the clients' own count" eventually 90 all_exact
 check 'no day is missing or marked' eventually 30 gaps_are ''
 check 'stored bytes and edges count' jq -e '.rows | all(.peak_stored_bytes > 0 and .edge_bytes > 0)' <(report)
-must 'an administrator joins' join_agent full/hq/admin boss
-check 'it sees only its own tenant' same "$(on boss usage "${DAYS[@]}" --csv --by broker 2>/dev/null | cut -d, -f1,2 | xargs)" 'tenant,broker full,hq/b1 full,hq/b2 full,hq/broker'
+must 'an administrator joins' join_agent slow/hq/admin boss
+check 'it sees only its own tenant' same "$(on boss usage "${DAYS[@]}" --csv --by broker 2>/dev/null | cut -d, -f1,2 | xargs)" 'tenant,broker slow,hq/b1 slow,hq/b2 slow,hq/broker'
 must 'another client joins' join_agent full/hq/plain plain
 check 'it sees nothing' fails_with 'no administrator' on plain usage
 [ "$*" != --short ] || { summary && exit; }
@@ -131,8 +131,8 @@ stop_broker b2
 HOST_VARIABLES=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" FAKETIME=+3d FAKETIME_DONT_FAKE_MONOTONIC=1)
 must 'b2 starts three days ahead' start_broker b2
 HOST_VARIABLES=()
-must 'the edges are up' eventually 60 edges_are_up
-must 'a tenant works' work t5
+must 'a client publishes there' on b2 pub a 123 --server "127.0.0.1:${PORTS[2]}" --root "$RUN/t5/app/root.pem" --cert "$RUN/t5/app/agent.pem" --key "$RUN/t5/app/agent.key"
+COUNTS=$(jq '.accepted_messages += 1 | .accepted_bytes += 3' "$RUN/t5.counts") && say "$COUNTS" >"$RUN/t5.counts"
 must 'b2 gets the right time' restart b2
 check 'no count is lost' eventually 120 is_exact t5
 must 'the controller has settled' eventually 90 on hq fabric remove tenant t6 --yes --wait
@@ -140,6 +140,7 @@ sleep 2
 must 'the name is added again' on hq fabric add tenant t6 --regions hq --wait
 rm -r "$RUN/t6" "$RUN/t6.counts"
 must 'it gets a client' on hq enrol t6/hq "$RUN/list" --out "$RUN/t6"
+must 'the edges are up' eventually 60 edges_are_up
 must 'which works' work t6
 check 'it counts apart' eventually 120 is_exact t6
 check 'the removed one keeps its row' grep '^t6 (removed),' <(on hq usage "${DAYS[@]}" --csv)

@@ -242,6 +242,8 @@ VERBS = {
     "API.STREAM.DELETE.{stream}": {},
     "API.STREAM.PURGE.{stream}": {"filter": FILTERS, "seq": SEQUENCES, "keep": [1]},
     "API.STREAM.REDRIVE.{stream}": {},
+    "API.STREAM.SNAPSHOT.{stream}": {},
+    "API.STREAM.RESTORE.{stream}": {},
     "API.STREAM.SCHEDULES.{stream}": {"seq": SEQUENCES, "filter": FILTERS},
     "API.STREAM.MSG.GET.{stream}": GET,
     "API.STREAM.MSG.DELETE.{stream}": {"seq": SEQUENCES, "no_erase": [True]},

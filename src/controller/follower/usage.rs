@@ -15,8 +15,7 @@ use glocal_node::usage::Shelf;
 
 /// Interval at which the broker looks at its files.
 const LOOK: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
-/// Longest pause after failures. A controller of 0.7.0 refuses each call.
-const PAUSE_MAX: Duration = Duration::from_secs(12 * 3_600);
+const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::USAGE_RETRY_SECONDS_MAX);
 
 /// What the controller has.
 #[derive(Default)]

@@ -18,3 +18,5 @@ pub const USAGE_UPLOAD_RECORDS_MAX: usize = 64;
 pub const USAGE_UPLOAD_BYTES_PER_SECOND: u64 = 500;
 /// Maximum size of the records in a backup, in bytes. The newest come first.
 pub const USAGE_BACKUP_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Longest pause between two uploads after failures, in seconds. A controller of 0.7.0 refuses each.
+pub const USAGE_RETRY_SECONDS_MAX: u64 = 12 * 3_600;

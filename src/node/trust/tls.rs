@@ -119,6 +119,26 @@ pub(crate) fn mqtt_server_config(
     Ok(Arc::new(config))
 }
 
+/// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server's may be from any CA, also with RSA.
+///
+/// # Errors
+/// An error if the key is unusable, or not that of the first certificate.
+pub fn proxy_server_config(
+    chain: Vec<rustls_pki_types::CertificateDer<'static>>,
+    key: rustls_pki_types::PrivateKeyDer<'static>,
+) -> Result<Arc<rustls::ServerConfig>, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let certified = rustls::sign::CertifiedKey::from_der(chain, key, &provider)?;
+    let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12])?;
+    let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
+    config.max_fragment_size = Some(MQTT_RECORD_BYTES_MAX - RECORD_CIPHER_BYTES);
+    // Without resumption, a device may lack the extended master secret.
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.max_early_data_size = 0;
+    Ok(Arc::new(config))
+}
+
 /// Configures sessions on `http_port`.
 pub(crate) fn http_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::ServerConfig>, TlsError> {
     server_config(ServerCertificates::new(trust), trust, Expected::Client, ALPN_HTTP).map(Arc::new)

@@ -26,6 +26,8 @@ const LIMITS: &[&str] = &[
     "src/core/limits/mqtt_store.rs",
     "src/core/limits/oversight.rs",
     "src/core/limits/page.rs",
+    "src/core/limits/proxy.rs",
+    "src/core/limits/usage.rs",
     "src/core/limits/processor.rs",
     "src/core/limits/reliable.rs",
     "src/core/limits/sites.rs",

@@ -13,7 +13,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("src/enroll/file.rs", "overwrites a certificate that is mounted by itself, and so cannot be replaced"),
     ("src/cli/demo/", "a demo need not survive a crash"),
     ("src/cli/join/broker.rs", "makes an empty file as a lock"),
-    ("src/cli/proxy.rs", "gives its URL to a script, perhaps through a pipe"),
+    ("src/cli/proxy/listening.rs", "gives its URL to a script, perhaps through a pipe"),
+    ("src/cli/archive/read_stream.rs", "appends to a file, so that an interrupted export can go on"),
     ("src/cli/message.rs", "signals readiness to a script, perhaps through a pipe"),
 ];
 
