@@ -29,7 +29,7 @@ BOOK=$(realpath --canonicalize-missing "$TARGET_DIR/manual")
 COMMANDS_PAGE=$(mktemp)
 export COMMANDS_PAGE
 trap 'rm -f "$COMMANDS_PAGE"' EXIT
-cargo test --quiet --locked --manifest-path "$REPO/Cargo.toml" --workspace --bin glocal the_reference_has_each_command >&2
+cargo test --quiet --locked --manifest-path "$REPO/Cargo.toml" --workspace --lib the_reference_has_each_command >&2
 [ -s "$COMMANDS_PAGE" ] || die 'the reference of commands was not written' 'see src/cli/help/reference.rs'
 
 # mdBook only warns of a text such as <name>, which it takes for a tag and leaves out of the page.

@@ -1,10 +1,11 @@
 //! The `glocal` command.
 
-mod cli;
+/// Version with the commit, which `build.rs` finds out. It stands here, so that a new commit rebuilds only this file.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    cli::main()
+    glocal_cli::main(VERSION)
 }

@@ -350,7 +350,7 @@ pub(crate) async fn narrate(client: Client) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::context_store::Saved;
+    use crate::context_store::Saved;
 
     fn saved(key: Option<PathBuf>) -> Saved {
         let root = "/saved/root".into();

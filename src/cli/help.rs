@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn each_command_is_listed_once() {
-        let mut command = crate::cli::command();
+        let mut command = crate::command(env!("CARGO_PKG_VERSION"));
         let names: Vec<_> = command.get_subcommands().map(|each| each.get_name().to_owned()).collect();
         let help = command.render_help().to_string();
         for name in &names {
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn the_help_has_one_word_for_each_thing() {
-        let mut root = crate::cli::command();
+        let mut root = crate::command(env!("CARGO_PKG_VERSION"));
         root.build();
         let mut breaches = Vec::new();
         let mut commands = vec![("glocal".to_owned(), root)];

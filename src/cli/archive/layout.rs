@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::cli::failure::with_hint;
+use crate::failure::with_hint;
 
 const CONTENTS: &str = "export.json";
 /// Length from which a file's name is cut, in bytes. File systems allow 255, and drafts need some.

@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt as _;
 use super::layout::{Description, Kind, Layout, file_name, read_json, write_json};
 use super::progress;
 use super::write_stream::settled;
-use crate::cli::stream::{Home, show_time};
+use crate::stream::{Home, show_time};
 
 /// Suffix of the directory with the facts.
 const FACTS: &str = ".facts";
@@ -184,7 +184,7 @@ async fn link(home: &Home, bucket: &str, facts: Facts) -> anyhow::Result<()> {
     let subject = format!("$O.{bucket}.M.{}", BASE64_URL_SAFE.encode(&name));
     let info = json!({
         "name": name, "description": description, "headers": headers, "metadata": metadata, "bucket": bucket, "mtime": time,
-        "nuid": crate::cli::input::new_password()?, "size": 0, "chunks": 0, "options": { "link": link },
+        "nuid": crate::input::new_password()?, "size": 0, "chunks": 0, "options": { "link": link },
     });
     let mut headers = Headers::new();
     headers.add("Nats-Rollup", "sub")?;

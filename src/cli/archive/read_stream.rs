@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use super::layout::{Consumer, Description, Layout};
 use super::line::Lines;
 use super::progress;
-use crate::cli::message::object;
-use crate::cli::output::complain;
-use crate::cli::stream::{Home, show_time};
+use crate::message::object;
+use crate::output::complain;
+use crate::stream::{Home, show_time};
 
 /// Number of requests at a time, which hides the round trips. Large messages need fewer.
 const WINDOW: u64 = 64;

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::layout::{Description, Layout};
 use super::line::Lines;
 use super::progress;
-use crate::cli::output::complain;
-use crate::cli::stream::Home;
+use crate::output::complain;
+use crate::stream::Home;
 
 /// Keys of a configuration with which a stream copies from others.
 const COPYING: [&str; 3] = ["sources", "mirror", "mirror_direct"];

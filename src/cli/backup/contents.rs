@@ -133,7 +133,7 @@ impl Contents {
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::cli::backup) fn with_files(places: &[Location]) -> Contents {
+    pub(in crate::backup) fn with_files(places: &[Location]) -> Contents {
         let file =
             |place: &Location| SavedFile { place: place.clone(), public: false, length: 6, bytes: "secret".into() };
         Contents {

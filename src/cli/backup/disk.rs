@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use glocal_files::SECRET;
 
-use crate::cli::failure::with_hint;
-use crate::cli::installation::quoted;
-use crate::cli::owner::as_owner;
+use crate::failure::with_hint;
+use crate::installation::quoted;
+use crate::owner::as_owner;
 
 /// File in `state_dir` with the mount point that the last backup went to.
 pub(super) const LAST_DISK: &str = "last-backup-disk";

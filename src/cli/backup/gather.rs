@@ -21,7 +21,7 @@ use rustls_pki_types::CertificateDer;
 use super::contents::{Contents, Location, SavedFile};
 use super::list::LIST;
 use super::{RESTORED, root_key};
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// Configuration key that names the file with the store's master key.
 pub(super) const MASTER_KEY: &str = "stream_key_file";

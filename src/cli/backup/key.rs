@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use glocal_node::ops::protocol::streams::Keys;
 
-use crate::cli::failure::new_path;
-use crate::cli::{WithHint as _, usage};
+use crate::failure::new_path;
+use crate::{WithHint as _, usage};
 
 /// Environment variable with the key. It is for containers: the image has no program that could put a key file into one.
 const VARIABLE: &str = "GLOCAL_BACKUP_KEY";

@@ -6,8 +6,8 @@ use glocal_files::SECRET;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 
 use super::list::List;
-use crate::cli::output::complain;
-use crate::cli::owner::as_owner;
+use crate::output::complain;
+use crate::owner::as_owner;
 
 /// File with the [`List::order`] of the last backup.
 pub(super) const LAST_ORDER: &str = "last-backup-order";

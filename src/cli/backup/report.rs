@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 
 use super::PIPE;
 use super::list::List;
-use crate::cli::installation::quoted;
-use crate::cli::stream::show_size;
+use crate::installation::quoted;
+use crate::stream::show_size;
 
 /// Returns the fields that all results have.
 pub(super) fn document(path: &Path, list: &List, database: Option<&str>) -> Map<String, Value> {

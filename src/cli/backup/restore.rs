@@ -27,10 +27,10 @@ use super::service::Service;
 use super::source::{Source, choose};
 use super::target::{Target, examine};
 use super::{PIPE, marks, report, root_key};
-use crate::cli::failure::{new_path, with_hint};
-use crate::cli::installation::{DirArgs, Installation, quoted};
-use crate::cli::output::{self, complain, counted};
-use crate::cli::{WithHint as _, usage};
+use crate::failure::{new_path, with_hint};
+use crate::installation::{DirArgs, Installation, quoted};
+use crate::output::{self, complain, counted};
+use crate::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
 Examples:

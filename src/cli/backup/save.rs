@@ -25,16 +25,16 @@ use super::shelf::Shelf;
 use super::sink::Sink;
 use super::source::Source;
 use super::{PIPE, disk, marks, report};
-use crate::cli::context_store::Store;
-use crate::cli::failure::{new_path, with_hint};
-use crate::cli::installation::{DirArgs, quoted};
-use crate::cli::object::progress;
-use crate::cli::output::{self, complain, counted, note};
-use crate::cli::owner::as_owner;
-use crate::cli::socket::Broker;
-use crate::cli::stream::operate::{Declined, ask, receive, send};
-use crate::cli::stream::warn_of_damage;
-use crate::cli::{WithHint as _, usage};
+use crate::context_store::Store;
+use crate::failure::{new_path, with_hint};
+use crate::installation::{DirArgs, quoted};
+use crate::object::progress;
+use crate::output::{self, complain, counted, note};
+use crate::owner::as_owner;
+use crate::socket::Broker;
+use crate::stream::operate::{Declined, ask, receive, send};
+use crate::stream::warn_of_damage;
+use crate::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -17,8 +17,8 @@ use glocal_node::ops::protocol::streams::Keys;
 use serde::{Deserialize, Serialize};
 
 use super::stays_below;
-use crate::cli::installation::succeed;
-use crate::cli::owner::as_owner;
+use crate::installation::succeed;
+use crate::owner::as_owner;
 
 const TIMER: &str = "glocal-backup.timer";
 const TIMER_KEY: &str = "/etc/glocal/backup.key";

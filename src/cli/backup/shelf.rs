@@ -15,7 +15,7 @@ use glocal_node::ops::protocol::streams::Keys;
 use time::format_description::well_known::Rfc3339;
 
 use super::list::{LIST, List};
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// Form of the time in a name, with a zero for each digit.
 const TIME: &str = "-00000000T000000Z";

@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 
 use super::chunks::ChunkWriter;
 use super::list::{MAGIC, Meter, Part};
-use crate::cli::stream::Paced;
+use crate::stream::Paced;
 
 const STDOUT_FAILED: &str = "cannot write to standard output";
 

@@ -17,9 +17,9 @@ use super::chunks::{ChunkReader, cut_off};
 use super::contents::{Contents, FILES};
 use super::list::{EXPORT_SUFFIX, LIST, List, MAGIC, Meter, Part, check_version};
 use super::shelf::{backups_in, last_made_first};
-use crate::cli::object::progress;
-use crate::cli::output::complain;
-use crate::cli::usage;
+use crate::object::progress;
+use crate::output::complain;
+use crate::usage;
 
 /// Bytes of one part.
 pub(super) type Input<'a> = &'a mut (dyn Read + Send);

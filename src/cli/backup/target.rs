@@ -26,9 +26,9 @@ use super::contents::{Contents, Location};
 use super::layout::{Layout, has_bytes};
 use super::list::List;
 use super::marks::LAST_ORDER;
-use crate::cli::failure::with_hint;
-use crate::cli::installation::{Installation, RESTORING, quoted};
-use crate::cli::owner::{as_owner, other_owner};
+use crate::failure::with_hint;
+use crate::installation::{Installation, RESTORING, quoted};
+use crate::owner::{as_owner, other_owner};
 
 /// Files that show that a broker has run in a directory, or has a fabric there.
 const SIGNS_OF_USE: [&str; 5] = [INCARNATION, "streams.redb", "streams.log", "streams.values", FABRIC];

@@ -11,8 +11,8 @@ use super::advised;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, check_process, runtime};
-use crate::cli::units::seconds;
-use crate::cli::{WithHint as _, usage};
+use crate::units::seconds;
+use crate::{WithHint as _, usage};
 
 const EXAMPLES: &str = "\
 Examples:

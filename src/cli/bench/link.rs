@@ -3,8 +3,8 @@
 use glocal_client::ConnectOptions;
 use glocal_load::mesh::Endpoint;
 
-use crate::cli::connect::ConnectArgs;
-use crate::cli::context_store::{Store, saved_options};
+use crate::connect::ConnectArgs;
+use crate::context_store::{Store, saved_options};
 
 /// Protocol of the connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, CpuArgs, ReportArgs, runtime};
-use crate::cli::{context_store, message};
+use crate::{context_store, message};
 
 const EXAMPLES: &str = "\
 Examples:

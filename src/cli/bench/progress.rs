@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::cli::output::{note, stderr_is_terminal};
+use crate::output::{note, stderr_is_terminal};
 
 /// Time between two lines.
 const EVERY: Duration = Duration::from_secs(1);

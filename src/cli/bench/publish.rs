@@ -15,9 +15,9 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
-use crate::cli::failure::with_hint;
-use crate::cli::units::seconds;
-use crate::cli::{message, publish, usage};
+use crate::failure::with_hint;
+use crate::units::seconds;
+use crate::{message, publish, usage};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -9,7 +9,7 @@ use glocal_load::head::HEAD_BYTES;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::cli::{output, units, usage};
+use crate::{output, units, usage};
 
 /// Flags about output.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]

@@ -17,8 +17,8 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, CpuArgs, ReportArgs, runtime};
-use crate::cli::units::seconds;
-use crate::cli::{WithHint as _, context_store, message, publish};
+use crate::units::seconds;
+use crate::{WithHint as _, context_store, message, publish};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -15,11 +15,11 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
-use crate::cli::failure::new_path;
-use crate::cli::message::report_ready;
-use crate::cli::runtime::interrupted;
-use crate::cli::subscribe::sleep_or_never;
-use crate::cli::units::seconds;
+use crate::failure::new_path;
+use crate::message::report_ready;
+use crate::runtime::interrupted;
+use crate::subscribe::sleep_or_never;
+use crate::units::seconds;
 
 const EXAMPLES: &str = "\
 Examples:

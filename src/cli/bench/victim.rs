@@ -17,9 +17,9 @@ use tokio::runtime::Runtime;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, ReportArgs, runtime};
-use crate::cli::output::complain;
-use crate::cli::units::seconds;
-use crate::cli::{context_store, message, publish, usage};
+use crate::output::complain;
+use crate::units::seconds;
+use crate::{context_store, message, publish, usage};
 
 const EXAMPLES: &str = "\
 Examples:

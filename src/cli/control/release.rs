@@ -6,8 +6,8 @@ use glocal_node::ops::protocol::status::Status;
 use toml::{Table, Value};
 
 use super::{Control, advised};
-use crate::cli::failure::with_hint;
-use crate::cli::socket;
+use crate::failure::with_hint;
+use crate::socket;
 
 /// Major and minor number of a release.
 type Release = (u32, u32);

@@ -18,7 +18,7 @@ use glocal_fabric::plan::NodePlan;
 use serde_json::{Value, json};
 
 use super::{Control, LOOK, PATIENCE, WaitArgs};
-use crate::cli::output;
+use crate::output;
 
 /// State of each broker after a change: whether it has the new bundle, and otherwise why not.
 #[derive(Default)]

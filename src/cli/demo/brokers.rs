@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::plan::{Fabric, GLOBAL, NODES};
-use crate::cli::socket::ask;
+use crate::socket::ask;
 
 /// Maximum time for a broker to start, and for its bridges to connect.
 const START: Duration = Duration::from_secs(15);

@@ -11,8 +11,8 @@ use super::Folder;
 use super::brokers::{Brokers, program};
 use super::plan::{AGENTS, ALICE, Fabric, GLOBAL, REGION_A};
 use super::story::Story;
-use crate::cli::context_store::{Saved, Store};
-use crate::cli::page;
+use crate::context_store::{Saved, Store};
+use crate::page;
 
 /// Environment variable for the folder of contexts.
 const CONFIG_DIR: &str = "GLOCAL_CONFIG_DIR";

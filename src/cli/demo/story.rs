@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cli::output::{Out, escape, stdout_is_terminal};
+use crate::output::{Out, escape, stdout_is_terminal};
 
 /// Width of the column with the description of the step.
 const WHAT_WIDTH: usize = 67;

@@ -11,11 +11,11 @@ use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::stored::{Ended, Selection};
 use serde::Serialize;
 
-use crate::cli::failure::with_hint;
-use crate::cli::inquire::{Common, Inquirer, Prefer, Silent, Socket, Way};
-use crate::cli::output::{self, counted};
-use crate::cli::runtime::block_on;
-use crate::cli::usage;
+use crate::failure::with_hint;
+use crate::inquire::{Common, Inquirer, Prefer, Silent, Socket, Way};
+use crate::output::{self, counted};
+use crate::runtime::block_on;
+use crate::usage;
 
 /// Flags that name stored sessions.
 #[derive(Debug, clap::Args)]

@@ -16,8 +16,8 @@ use glocal_fabric::diff::some;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 
 use super::forms::Forms;
-use crate::cli::join::keys::{CERTIFICATE, KEY, ROOT, agent_name, chain_in};
-use crate::cli::output::complain;
+use crate::join::keys::{CERTIFICATE, KEY, ROOT, agent_name, chain_in};
+use crate::output::complain;
 
 /// File with the request of a device that makes its own key.
 const REQUEST: &str = "agent.csr";

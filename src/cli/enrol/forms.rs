@@ -15,8 +15,8 @@ use p12_keystore::{
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
-use crate::cli::input::{new_password, read_password};
-use crate::cli::join::keys::KEY;
+use crate::input::{new_password, read_password};
+use crate::join::keys::KEY;
 
 const PASSWORD: &str = "pkcs12.password";
 /// Iterations of the key derivation, as OpenSSL has them. Small controllers need seconds for more.

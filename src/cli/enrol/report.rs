@@ -9,8 +9,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::folder::Folder;
-use crate::cli::WithHint as _;
-use crate::cli::output::{Out, complain, counted, note, stderr_is_terminal};
+use crate::WithHint as _;
+use crate::output::{Out, complain, counted, note, stderr_is_terminal};
 
 const FAILED: &str = "failed";
 

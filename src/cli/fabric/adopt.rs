@@ -15,10 +15,10 @@ use glocal_node::config::Config;
 use serde_json::json;
 
 use super::running::Common;
-use crate::cli::control::advised;
-use crate::cli::installation::{DirArgs, quoted};
-use crate::cli::output::{self, complain};
-use crate::cli::{input, usage};
+use crate::control::advised;
+use crate::installation::{DirArgs, quoted};
+use crate::output::{self, complain};
+use crate::{input, usage};
 
 /// Arguments of `glocal fabric adopt`.
 #[derive(Debug, clap::Args)]

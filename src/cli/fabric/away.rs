@@ -11,8 +11,8 @@ use glocal_fabric::plan::Away;
 use serde_json::{Value, json};
 
 use super::running::Common;
-use crate::cli::control::Control;
-use crate::cli::{output, units};
+use crate::control::Control;
+use crate::{output, units};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -9,9 +9,9 @@ use glocal_node::config::Config;
 use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{Status, WaitingCopy};
 
-use crate::cli::control::Control;
-use crate::cli::output::{complain, counted};
-use crate::cli::socket;
+use crate::control::Control;
+use crate::output::{complain, counted};
+use crate::socket;
 
 /// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if it has warned.
 pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> bool {

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use serde_json::json;
 
-use crate::cli::control::{ChangeArgs, advised};
-use crate::cli::failure::new_path;
-use crate::cli::installation::{DirArgs, quoted};
-use crate::cli::output;
+use crate::control::{ChangeArgs, advised};
+use crate::failure::new_path;
+use crate::installation::{DirArgs, quoted};
+use crate::output;
 
 const EXAMPLES: &str = "\
 Examples:

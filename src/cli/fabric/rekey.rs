@@ -16,11 +16,11 @@ use serde_json::json;
 
 use self::report::Report;
 use super::running::{Common, open_root};
-use crate::cli::control::{Control, advised};
-use crate::cli::failure::with_hint;
-use crate::cli::input::{agrees, is_interactive};
-use crate::cli::output::{self, complain};
-use crate::cli::{WithHint as _, usage};
+use crate::control::{Control, advised};
+use crate::failure::with_hint;
+use crate::input::{agrees, is_interactive};
+use crate::output::{self, complain};
+use crate::{WithHint as _, usage};
 
 mod contexts;
 mod report;

@@ -18,11 +18,11 @@ use glocal_fabric::{Plan, authorities};
 use serde_json::{Value, json};
 
 use super::caution::warn_of_backlogs;
-use crate::cli::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
-use crate::cli::failure::with_hint;
-use crate::cli::input::{agrees, is_interactive};
-use crate::cli::output::{Out, complain, note};
-use crate::cli::{WithHint as _, sites, usage};
+use crate::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
+use crate::failure::with_hint;
+use crate::input::{agrees, is_interactive};
+use crate::output::{Out, complain, note};
+use crate::{WithHint as _, sites, usage};
 
 pub(super) mod apply;
 mod region;
@@ -75,7 +75,7 @@ Examples:
         #[arg(value_name = "REGION/NAME", value_parser = node_name)]
         name: NodeId,
         #[command(flatten)]
-        broker: crate::cli::token::BrokerArgs,
+        broker: crate::token::BrokerArgs,
         #[command(flatten)]
         common: Common,
     },
@@ -142,7 +142,7 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
         Add::Tenant(args) => add_tenant(&args),
         Add::Site(args) => site::add(&args),
         Add::Broker { name, broker, common } => {
-            crate::cli::token::add_broker(&name, &broker, &common.change, common.json)
+            crate::token::add_broker(&name, &broker, &common.change, common.json)
         }
         Add::Edge { dial, accept, tenants, metered, common } => {
             let control = common.change.control()?;

@@ -13,9 +13,9 @@ use glocal_fabric::plan::node_name;
 use serde_json::json;
 
 use super::running::Common;
-use crate::cli::control::{Control, advised, tenant_id};
-use crate::cli::failure::with_hint;
-use crate::cli::usage;
+use crate::control::{Control, advised, tenant_id};
+use crate::failure::with_hint;
+use crate::usage;
 
 const EXAMPLES: &str = "\
 Examples:

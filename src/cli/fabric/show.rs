@@ -15,14 +15,14 @@ use glocal_fabric::{bundle, issue, own_ca};
 use serde_json::{Value, json};
 
 use super::bundle_file;
-use crate::cli::output::{self, Out};
-use crate::cli::rules::{grants_document, rules_document};
-use crate::cli::{WithHint, sites};
+use crate::output::{self, Out};
+use crate::rules::{grants_document, rules_document};
+use crate::{WithHint, sites};
 
 pub(super) fn show(path: &Path, root: Option<&Path>, json: bool) -> anyhow::Result<ExitCode> {
     let file = bundle_file(path);
     let envelope = bundle::read(&file)?;
-    let root = root.map(Path::to_path_buf).or_else(|| crate::cli::pki::ROOT.near(&file));
+    let root = root.map(Path::to_path_buf).or_else(|| crate::pki::ROOT.near(&file));
     let now = now();
     let (contents, signature) = match &root {
         Some(root) => {

@@ -14,9 +14,9 @@ use serde_json::Value;
 use super::losses::Survey;
 use super::queue::LEASE;
 use super::route::{FabricTenant, Prefix};
-use crate::cli::failure::with_hint;
-use crate::cli::stream::schedules_of;
-use crate::cli::usage;
+use crate::failure::with_hint;
+use crate::stream::schedules_of;
+use crate::usage;
 
 /// Key in the metadata of a consumer for a root of the receiver. Two fabrics may have tenants of the same name.
 const ROOT_KEY: &str = "forward_root";

@@ -16,9 +16,9 @@ use rustls_pki_types::pem::PemObject as _;
 
 use super::log::{Log, Notice, Side};
 use super::route::FabricTenant;
-use crate::cli::connect::{may_follow_rekey, with_advice};
-use crate::cli::context_store::{Store, saved_options};
-use crate::cli::{WithHint as _, spare};
+use crate::connect::{may_follow_rekey, with_advice};
+use crate::context_store::{Store, saved_options};
+use crate::{WithHint as _, spare};
 
 /// Size of the buffer of one pull. A pull asks for half of it, which must hold the largest message with its headers.
 const PULL_BUFFER_BYTES: usize = MAX_PAYLOAD_BYTES_CEILING as usize * 17 / 8;
@@ -139,7 +139,7 @@ impl<'l> End<'l> {
         }
         self.asked.set(Some(Instant::now()));
         let options = options.clone();
-        tokio::spawn(async move { crate::cli::renewal::after_rekey(&options).await });
+        tokio::spawn(async move { crate::renewal::after_rekey(&options).await });
     }
 }
 

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::losses::Lost;
-use crate::cli::failure::hint_of;
-use crate::cli::output::{Out, complain, counted};
+use crate::failure::hint_of;
+use crate::output::{Out, complain, counted};
 
 /// Interval of the line about a backlog.
 const PROGRESS: Duration = Duration::from_secs(10);

@@ -6,8 +6,8 @@ use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, Strea
 use glocal_core::deny::Deny;
 
 use super::log::shortened;
-use crate::cli::failure::with_hint;
-use crate::cli::grants;
+use crate::failure::with_hint;
+use crate::grants;
 
 /// Refusals that no change of rules, grants or quotas ends.
 const FAULTS: [Deny; 4] =

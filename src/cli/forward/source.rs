@@ -15,8 +15,8 @@ use super::losses::{Losses, Lost};
 use super::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
 use super::repeats::{Repeats, Step};
 use super::route::{Original, Route, Stays};
-use crate::cli::failure::with_hint;
-use crate::cli::stream::advice;
+use crate::failure::with_hint;
+use crate::stream::advice;
 
 /// Wait of a pull with `--until-empty`.
 const LAST_WAIT: Duration = Duration::from_millis(25);

@@ -10,7 +10,7 @@ use super::GROUPS;
 const INTRODUCTION: &str = "\
 # Commands
 
-<!-- Made from the help texts. After a change there: UPDATE_DOCS=1 cargo test --bin glocal reference -->
+<!-- Made from the help texts. After a change there: UPDATE_DOCS=1 cargo test -p glocal-cli reference -->
 
 `glocal COMMAND --help` prints the options of a command, with examples. So does `man glocal-COMMAND` with the Debian package.
 
@@ -21,12 +21,12 @@ const COMMON: [&str; 3] = ["help", "version", "verbose"];
 
 #[test]
 fn the_index_equals_the_help() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/COMMANDS.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/COMMANDS.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&file, index()).unwrap();
     }
     let document = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(document == index(), "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test --bin glocal reference");
+    assert!(document == index(), "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-cli reference");
 }
 
 /// `run/manual.sh` names a file for the page in `COMMANDS_PAGE`.
@@ -44,7 +44,7 @@ fn the_reference_has_each_command() {
 }
 
 fn index() -> String {
-    let root = crate::cli::command();
+    let root = crate::command(env!("CARGO_PKG_VERSION"));
     let mut page = INTRODUCTION.to_owned();
     for (heading, names) in GROUPS {
         writeln!(page, "\n## {heading}\n").unwrap();
@@ -59,7 +59,7 @@ fn index() -> String {
 }
 
 fn reference() -> String {
-    let mut root = crate::cli::command();
+    let mut root = crate::command(env!("CARGO_PKG_VERSION"));
     root.build();
     let publish = root.find_subcommand("pub").unwrap();
     let connection = publish.get_arguments().filter(|arg| arg.get_help_heading() == Some("Connection"));

@@ -15,19 +15,19 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::broadcast::{self, error::TryRecvError};
 
-use crate::cli::failure::with_hint;
+use crate::failure::with_hint;
 
 /// A client's session, over which a command asks brokers.
-pub(in crate::cli) struct Inquirer {
-    pub(in crate::cli) client: Client,
+pub(crate) struct Inquirer {
+    pub(crate) client: Client,
     timeout: Duration,
 }
 
 /// Sends a session's inquiries about one tenant, and receives the answers on reply subjects of its own.
-pub(in crate::cli) struct Desk {
+pub(crate) struct Desk {
     client: Client,
     timeout: Duration,
-    pub(in crate::cli) tenant: String,
+    pub(crate) tenant: String,
     /// Beginning of qualified names in the tenant; empty in the session's own tenant.
     prefix: String,
     /// Beginning of the reply subjects. Other clients cannot guess it.
@@ -41,12 +41,12 @@ pub(in crate::cli) struct Desk {
 }
 
 impl Inquirer {
-    pub(in crate::cli) const fn new(client: Client, timeout: Duration) -> Self {
+    pub(crate) const fn new(client: Client, timeout: Duration) -> Self {
         Self { client, timeout }
     }
 
     /// Opens the desk for a tenant, by default for the session's own.
-    pub(in crate::cli) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<Desk> {
+    pub(crate) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<Desk> {
         let session = self.client.whoami();
         let tenant = tenant.unwrap_or(&session.tenant).to_owned();
         let prefix = if tenant == session.tenant { String::new() } else { format!("T.{tenant}.ctrl.") };
@@ -80,7 +80,7 @@ impl Inquirer {
 
 impl Desk {
     /// Asks one broker, by default that of the session. Any failure is an error.
-    pub(in crate::cli) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,
         node: Option<&str>,
         question: Question,
@@ -98,7 +98,7 @@ impl Desk {
     }
 
     /// Asks several brokers at once. Returns the answers in the same order, or the reason for the lack of each.
-    pub(in crate::cli) async fn ask_all<T: DeserializeOwned>(
+    pub(crate) async fn ask_all<T: DeserializeOwned>(
         &mut self,
         questions: Vec<(String, Question)>,
     ) -> Vec<Result<T, String>> {

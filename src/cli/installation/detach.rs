@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::{Installation, quoted};
-use crate::cli::WithHint as _;
-use crate::cli::output::note;
+use crate::WithHint as _;
+use crate::output::note;
 
 /// Name of the log in the broker's directory.
 const LOG: &str = "broker.log";

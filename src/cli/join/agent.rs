@@ -12,11 +12,11 @@ use serde_json::json;
 
 use super::keys::{Keys, Stored, Way, agent_name, urls};
 use super::{Args, checks, unsaved_proxy, warn};
-use crate::cli::context_store::Store;
-use crate::cli::installation::quoted;
-use crate::cli::output;
-use crate::cli::retry::patiently;
-use crate::cli::runtime::block_on;
+use crate::context_store::Store;
+use crate::installation::quoted;
+use crate::output;
+use crate::retry::patiently;
+use crate::runtime::block_on;
 
 pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&Proxy>) -> anyhow::Result<ExitCode> {
     let keys = Keys::open()?;

@@ -20,12 +20,12 @@ use serde_json::json;
 use super::keys::key_in;
 use super::turn::Turn;
 use super::{Args, checks, unsaved_proxy, warn};
-use crate::cli::failure::with_hint;
-use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
-use crate::cli::installation::{Installation, Paths, quoted, taken_port};
-use crate::cli::retry::patiently;
-use crate::cli::runtime::block_on;
-use crate::cli::{output, usage};
+use crate::failure::with_hint;
+use crate::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use crate::installation::{Installation, Paths, quoted, taken_port};
+use crate::retry::patiently;
+use crate::runtime::block_on;
+use crate::{output, usage};
 
 /// File with the id of the token with which the broker has joined.
 const JOINED: &str = "joined";

@@ -15,7 +15,7 @@ use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
 use super::keys::Way;
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// Time for the answer to a probe over UDP. With a round trip of 600 ms, eight probes can be answered within it.
 const UDP_PATIENCE: Duration = Duration::from_secs(3);

@@ -18,10 +18,10 @@ use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use serde::{Deserialize, Serialize};
 
 use super::turn::Turn;
-use crate::cli::context_store::{Saved, Store};
-use crate::cli::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
-use crate::cli::output::note;
-use crate::cli::{WithHint as _, owner, usage};
+use crate::context_store::{Saved, Store};
+use crate::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use crate::output::note;
+use crate::{WithHint as _, owner, usage};
 
 pub(crate) const KEY: &str = "agent.key";
 pub(crate) const CERTIFICATE: &str = "agent.pem";

@@ -2,7 +2,7 @@
 
 use std::fs::{File, TryLockError};
 
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// The right to join. The system ends it when the file is closed.
 pub(crate) struct Turn {

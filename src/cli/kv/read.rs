@@ -8,12 +8,12 @@ use glocal_client::{Change, Entry, WatchFrom, Watched};
 use serde_json::{Value, json};
 
 use super::{KEY, buckets, open};
-use crate::cli::bucket::name;
-use crate::cli::failure::with_hint;
-use crate::cli::fields::text;
-use crate::cli::fields::without_nulls;
-use crate::cli::output::{self, Out, escape, note};
-use crate::cli::stream::{Home, print_list, show_time};
+use crate::bucket::name;
+use crate::failure::with_hint;
+use crate::fields::text;
+use crate::fields::without_nulls;
+use crate::output::{self, Out, escape, note};
+use crate::stream::{Home, print_list, show_time};
 
 /// Arguments of `glocal kv get`.
 #[derive(Debug, clap::Args)]

@@ -10,11 +10,11 @@ use glocal_client::{BucketError, Condition, KeyValue};
 use serde_json::json;
 
 use super::{KEY, buckets, open_origin};
-use crate::cli::bucket::{lifetime, name, nanos};
-use crate::cli::failure::with_hint;
-use crate::cli::output::complain;
-use crate::cli::publish::read_payload;
-use crate::cli::stream::{Home, confirm_named, show_duration};
+use crate::bucket::{lifetime, name, nanos};
+use crate::failure::with_hint;
+use crate::output::complain;
+use crate::publish::read_payload;
+use crate::stream::{Home, confirm_named, show_duration};
 
 /// Arguments of `glocal kv put`.
 #[derive(Debug, clap::Args)]

@@ -9,9 +9,9 @@ use glocal_migrate::{Event, Moved, Need, Note, NoteKind, Plan, Stage, StreamPlan
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use crate::cli::failure::with_hint;
-use crate::cli::output::{complain, counted, escape, note, print};
-use crate::cli::stream::show_size;
+use crate::failure::with_hint;
+use crate::output::{complain, counted, escape, note, print};
+use crate::stream::show_size;
 
 /// Next step for a stream whose messages may be too large for the link between two servers.
 pub(super) const TOO_FAR: &str = "run this against the server that has the stream. Or promise with --nats-largest-message that no \

@@ -7,9 +7,9 @@ use anyhow::Context as _;
 use glocal_core::jetstream::is_name;
 use glocal_migrate::{Login, Server, Tls};
 
-use crate::cli::input::{read_password, read_secret};
-use crate::cli::units::size;
-use crate::cli::usage;
+use crate::input::{read_password, read_secret};
+use crate::units::size;
+use crate::usage;
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "NATS server")]

@@ -11,11 +11,11 @@ use indicatif::ProgressBar;
 
 use super::target::Target;
 use super::{buckets, members, open, progress};
-use crate::cli::bucket::name;
-use crate::cli::failure::{new_path, usage};
-use crate::cli::output::{Out, stdout_is_terminal};
-use crate::cli::runtime::interrupted;
-use crate::cli::stream::{Home, Paced, show_size};
+use crate::bucket::name;
+use crate::failure::{new_path, usage};
+use crate::output::{Out, stdout_is_terminal};
+use crate::runtime::interrupted;
+use crate::stream::{Home, Paced, show_size};
 
 /// Arguments of `glocal object get`.
 #[derive(Debug, clap::Args)]

@@ -11,12 +11,12 @@ use glocal_core::limits::OBJECT_CHUNK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{buckets, members, open_origin, progress};
-use crate::cli::bucket::name;
-use crate::cli::failure::{outcome_unknown, usage, with_hint};
-use crate::cli::message::header;
-use crate::cli::output::{note, stderr_is_terminal};
-use crate::cli::runtime::interrupted;
-use crate::cli::stream::{Home, show_size};
+use crate::bucket::name;
+use crate::failure::{outcome_unknown, usage, with_hint};
+use crate::message::header;
+use crate::output::{note, stderr_is_terminal};
+use crate::runtime::interrupted;
+use crate::stream::{Home, show_size};
 
 /// Arguments of `glocal object put`.
 #[derive(Debug, clap::Args)]

@@ -11,7 +11,7 @@ use anyhow::anyhow;
 use glocal_core::text::is_unprintable;
 use glocal_files::Draft;
 
-use crate::cli::failure::{WithHint as _, with_hint};
+use crate::failure::{WithHint as _, with_hint};
 
 /// Receiver of an object.
 #[derive(Debug)]

@@ -9,11 +9,11 @@ use anyhow::Context as _;
 use serde_json::json;
 
 use super::passwords::{self, Hash, is_name, name_in};
-use crate::cli::enrol::read_names;
-use crate::cli::failure::{new_path, with_hint};
-use crate::cli::input::new_password;
-use crate::cli::output::{Out, complain, counted, note, print};
-use crate::cli::spreadsheet::cell;
+use crate::enrol::read_names;
+use crate::failure::{new_path, with_hint};
+use crate::input::new_password;
+use crate::output::{Out, complain, counted, note, print};
+use crate::spreadsheet::cell;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

@@ -31,9 +31,9 @@ use self::relay::Relay;
 use self::report::Report;
 use self::server_certificate::ServerCertificate;
 use super::listening::{address, tell_ready};
-use crate::cli::output::{complain, print};
-use crate::cli::runtime::{block_on, interrupted};
-use crate::cli::{WithHint as _, usage};
+use crate::output::{complain, print};
+use crate::runtime::{block_on, interrupted};
+use crate::{WithHint as _, usage};
 
 /// Flags for MQTT.
 #[derive(Debug, clap::Args)]

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use super::greeting::{self, Refusal};
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// Line with which a client asks whether its `CONNECT` was accepted.
 const PING: &[u8] = b"PING\r\n";

@@ -14,14 +14,14 @@ use glocal_fabric::bundle::Revocations;
 use serde_json::json;
 
 use super::{all_of, parse_agent, revocations_of, schedules_stay, still_connects};
-use crate::cli::control::{WaitArgs, advised, with_tenant_id};
-use crate::cli::failure::with_hint;
-use crate::cli::input::{agrees, is_interactive};
-use crate::cli::output::{self, complain, counted, note};
-use crate::cli::reach::{self, Reporter};
-use crate::cli::runtime::block_on;
-use crate::cli::token::{self, Actor, Common};
-use crate::cli::{clients, tenant};
+use crate::control::{WaitArgs, advised, with_tenant_id};
+use crate::failure::with_hint;
+use crate::input::{agrees, is_interactive};
+use crate::output::{self, complain, counted, note};
+use crate::reach::{self, Reporter};
+use crate::runtime::block_on;
+use crate::token::{self, Actor, Common};
+use crate::{clients, tenant};
 
 const UNKNOWN_NAMES: &str = "the controller cannot find clients of a tenant's own CA, those that have joined after the controller's last restored backup, and, with \
      --enrolled-by, those of deleted tokens";
@@ -35,10 +35,10 @@ pub(super) enum Choice<'c> {
 }
 
 /// Result of a revocation.
-pub(in crate::cli) struct Revoked {
+pub(crate) struct Revoked {
     version: u64,
     /// Brokers of the tenant that have not confirmed it, if that is known.
-    pub(in crate::cli) open: Option<Vec<String>>,
+    pub(crate) open: Option<Vec<String>>,
 }
 
 /// A choice with the id of its tenant.
@@ -97,7 +97,7 @@ impl Group {
             }
             Actor::Operator(_) => {}
             Actor::Administrator(options) => {
-                let own = crate::cli::join::keys::agent_name(&Chain::of(options)?);
+                let own = crate::join::keys::agent_name(&Chain::of(options)?);
                 if names.remove(&own) {
                     complain("note", &format!("your own name stays; 'glocal revoke --agent {own}' ends it"));
                 }
@@ -158,7 +158,7 @@ pub(super) fn run(choice: Choice<'_>, is_confirmed: bool, common: &Common) -> an
 }
 
 /// Revokes all certificates that these clients have so far, and waits for the brokers.
-pub(in crate::cli) fn revoke(
+pub(crate) fn revoke(
     actor: &Actor,
     tenant: &TenantId,
     places: &[NodeId],

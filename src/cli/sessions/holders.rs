@@ -5,8 +5,8 @@ use glocal_engine::inquiry::usage::{Holder, NOTABLE_PERCENT, Report, Sort, Store
 
 use super::remedy::notable;
 use super::survey::Survey;
-use crate::cli::inquire::Common;
-use crate::cli::stream::units::show_size;
+use crate::inquire::Common;
+use crate::stream::units::show_size;
 
 /// Returns the headers and the rows of the holders, and of their stores.
 pub(super) fn tables(report: &Report) -> [(Vec<&'static str>, Vec<Vec<String>>); 2] {

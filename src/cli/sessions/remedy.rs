@@ -8,7 +8,7 @@ use glocal_engine::inquiry::usage::{Report, Row, Sort};
 
 /// The command's own session.
 #[derive(Clone, Debug)]
-pub(in crate::cli) struct Own {
+pub(crate) struct Own {
     pub(super) tenant: String,
     agent: Option<String>,
     node: String,
@@ -16,7 +16,7 @@ pub(in crate::cli) struct Own {
 }
 
 impl Own {
-    pub(in crate::cli) fn of(session: &Session) -> Self {
+    pub(crate) fn of(session: &Session) -> Self {
         let named = session.region.as_ref().zip(session.agent.as_ref());
         Self {
             tenant: session.tenant.clone(),
@@ -27,7 +27,7 @@ impl Own {
     }
 
     /// Returns true if the row is that of the asker, or of one of its sessions.
-    pub(in crate::cli) fn is_agent(&self, row: &Row) -> bool {
+    pub(crate) fn is_agent(&self, row: &Row) -> bool {
         row.tenant == self.tenant && row.agent == self.agent
     }
 
@@ -50,7 +50,7 @@ impl Own {
 }
 
 /// Returns the reason why no command is proposed against a row, if there is one.
-pub(in crate::cli) fn objection(row: &Row, sort: Sort, own: Option<&Own>) -> Option<&'static str> {
+pub(crate) fn objection(row: &Row, sort: Sort, own: Option<&Own>) -> Option<&'static str> {
     if figure(row, sort) < notable(sort) {
         Some("its figure in this order is small")
     } else {

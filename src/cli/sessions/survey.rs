@@ -9,28 +9,28 @@ use glocal_engine::inquiry::usage::{Query, Report, Sort};
 use serde::Serialize;
 
 use super::remedy::Own;
-use crate::cli::inquire::{Desk, Inquirer, Silent, Way};
+use crate::inquire::{Desk, Inquirer, Silent, Way};
 
 /// Joined reports.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(in crate::cli) struct Survey {
+pub(crate) struct Survey {
     #[serde(flatten)]
-    pub(in crate::cli) report: Report,
+    pub(crate) report: Report,
     /// Brokers that have answered; empty for the local socket.
-    pub(in crate::cli) brokers: Vec<String>,
-    pub(in crate::cli) silent: Vec<Silent>,
+    pub(crate) brokers: Vec<String>,
+    pub(crate) silent: Vec<Silent>,
     /// Number of tenants about which a superuser has not asked.
-    pub(in crate::cli) more_tenants: usize,
+    pub(crate) more_tenants: usize,
     /// Order of the lists.
     #[serde(skip)]
-    pub(in crate::cli) sort: Sort,
+    pub(crate) sort: Sort,
     /// Session that has asked; `None` for the local socket.
     #[serde(skip)]
-    pub(in crate::cli) own: Option<Own>,
+    pub(crate) own: Option<Own>,
 }
 
 /// Source of surveys. It keeps its subscriptions from one survey to the next.
-pub(in crate::cli) struct Surveyor {
+pub(crate) struct Surveyor {
     way: Way,
     tenant: Option<String>,
     desks: BTreeMap<String, Desk>,
@@ -40,11 +40,11 @@ pub(in crate::cli) struct Surveyor {
 type Answers = Vec<(String, Result<Report, String>)>;
 
 impl Surveyor {
-    pub(in crate::cli) const fn new(way: Way, tenant: Option<String>) -> Self {
+    pub(crate) const fn new(way: Way, tenant: Option<String>) -> Self {
         Self { way, tenant, desks: BTreeMap::new() }
     }
 
-    pub(in crate::cli) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
+    pub(crate) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
         let inquirer = match &self.way {
             Way::Session(inquirer) => inquirer,
             Way::Socket(socket) => {
@@ -82,7 +82,7 @@ impl Surveyor {
         Ok(Survey { more_tenants, sort: query.sort, own: Some(own), ..survey })
     }
 
-    pub(in crate::cli) async fn close(self) {
+    pub(crate) async fn close(self) {
         self.way.close().await;
     }
 }

@@ -6,25 +6,25 @@ use ratatui::text::Line;
 
 use super::remedy::Own;
 use super::survey::Survey;
-use crate::cli::inquire::Common;
-use crate::cli::output::counted;
-use crate::cli::stream::units::{show_duration, show_size};
+use crate::inquire::Common;
+use crate::output::counted;
+use crate::stream::units::{show_duration, show_size};
 
 /// Number of leading columns that are shown even if the terminal is too narrow.
 const NAME_COLUMNS: usize = 2;
 
 /// One of the three lists of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum List {
+pub(crate) enum List {
     Tenants,
     Agents,
     Sessions,
 }
 
 impl List {
-    pub(in crate::cli) const ALL: [Self; 3] = [Self::Tenants, Self::Agents, Self::Sessions];
+    pub(crate) const ALL: [Self; 3] = [Self::Tenants, Self::Agents, Self::Sessions];
 
-    pub(in crate::cli) fn rows(self, report: &Report) -> &[Row] {
+    pub(crate) fn rows(self, report: &Report) -> &[Row] {
         match self {
             Self::Tenants => &report.tenants,
             Self::Agents => &report.agents,
@@ -32,7 +32,7 @@ impl List {
         }
     }
 
-    pub(in crate::cli) fn header(self) -> Vec<&'static str> {
+    pub(crate) fn header(self) -> Vec<&'static str> {
         let mut header = match self {
             Self::Tenants => vec!["TENANT", "SESSIONS"],
             Self::Agents => vec!["CLIENT", "SESSIONS"],
@@ -46,7 +46,7 @@ impl List {
         header
     }
 
-    pub(in crate::cli) fn cells(self, row: &Row) -> Vec<String> {
+    pub(crate) fn cells(self, row: &Row) -> Vec<String> {
         let figures = &row.figures;
         let rates = figures.per_s;
         let mut cells = match self {
@@ -97,7 +97,7 @@ pub(super) fn stored_cells(row: &Stored) -> Vec<String> {
 }
 
 /// Returns the title of the column that an order sorts by.
-pub(in crate::cli) const fn title(sort: Sort) -> &'static str {
+pub(crate) const fn title(sort: Sort) -> &'static str {
     match sort {
         Sort::Messages => "MSGS/S",
         Sort::Bytes => "BYTES/S",
@@ -112,7 +112,7 @@ pub(in crate::cli) const fn title(sort: Sort) -> &'static str {
 
 /// Returns the columns that fit into `width`, with their widths. The names and the `sorted` column always stay, and the filters get the
 /// rest.
-pub(in crate::cli) fn fitting_columns(
+pub(crate) fn fitting_columns(
     header: &[&str],
     rows: &[Vec<String>],
     sorted: &str,
@@ -140,16 +140,16 @@ pub(in crate::cli) fn fitting_columns(
 }
 
 /// Returns `<tenant>/<region>/<name>`.
-pub(in crate::cli) fn agent_name(row: &Row) -> String {
+pub(crate) fn agent_name(row: &Row) -> String {
     format!("{}/{}", row.tenant, row.agent.as_deref().unwrap_or("(no name)"))
 }
 
 /// Returns `<region>/<broker>:<number>.<run>`, if the row is that of a session.
-pub(in crate::cli) fn session_name(row: &Row) -> Option<String> {
+pub(crate) fn session_name(row: &Row) -> Option<String> {
     row.session.as_ref().map(|session| session.name.clone())
 }
 
-pub(in crate::cli) fn summary(survey: &Survey) -> String {
+pub(crate) fn summary(survey: &Survey) -> String {
     let sessions = counted(survey.report.counts.sessions, "session");
     match survey.brokers.as_slice() {
         [] if survey.silent.is_empty() => format!("{sessions} at the broker of this machine"),
@@ -158,7 +158,7 @@ pub(in crate::cli) fn summary(survey: &Survey) -> String {
     }
 }
 
-pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Own>) -> Option<String> {
+pub(crate) fn revoke_command(row: &Row, common: &Common, own: Option<&Own>) -> Option<String> {
     let agent = row.agent.as_ref().filter(|_| !own.is_some_and(|own| own.is_agent(row)))?;
     let place = match own {
         None => common.controller_flag(),
@@ -170,7 +170,7 @@ pub(in crate::cli) fn revoke_command(row: &Row, common: &Common, own: Option<&Ow
 }
 
 /// Returns the way to keep out the client of a session whose certificate has no name.
-pub(in crate::cli) fn advice_for_nameless(row: &Row) -> Option<[String; 2]> {
+pub(crate) fn advice_for_nameless(row: &Row) -> Option<[String; 2]> {
     let serial = shell_word(row.session.as_ref()?.serial.as_ref()?);
     let tenant = shell_word(&row.tenant);
     Some([
@@ -183,7 +183,7 @@ pub(in crate::cli) fn advice_for_nameless(row: &Row) -> Option<[String; 2]> {
     ])
 }
 
-pub(in crate::cli) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {
+pub(crate) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {
     let (session, tenant) = (shell_word(session_name(row)?), shell_word(&row.tenant));
     Some(format!("glocal disconnect {session} --tenant {tenant}{}", common.flags()))
 }

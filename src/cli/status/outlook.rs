@@ -3,7 +3,7 @@
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::status::{Outlook, SiteOutlook};
 
-use crate::cli::stream::units::{show_duration, show_size};
+use crate::stream::units::{show_duration, show_size};
 
 /// Maximum number of sites that get a line.
 const SITES_SHOWN: usize = 10;

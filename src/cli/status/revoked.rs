@@ -16,9 +16,9 @@ use glocal_node::ops::protocol::status::{RefusedBundle, Revoked, Scope, Status};
 use serde::Serialize;
 
 use super::{print_lines, troubles};
-use crate::cli::WithHint;
-use crate::cli::output::{self, escape};
-use crate::cli::socket::{Broker, DEADLINE};
+use crate::WithHint;
+use crate::output::{self, escape};
+use crate::socket::{Broker, DEADLINE};
 
 /// Output of `--json`.
 #[derive(Serialize)]

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::home::Home;
-use crate::cli::failure::with_hint;
-use crate::cli::output::{Out, complain, escape, further_table};
-use crate::cli::units::seconds;
+use crate::failure::with_hint;
+use crate::output::{Out, complain, escape, further_table};
+use crate::units::seconds;
 
 /// Longest wait for the sites without `--wait`.
 const PATIENCE: Duration = Duration::from_secs(3);

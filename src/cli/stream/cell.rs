@@ -11,11 +11,11 @@ use glocal_node::streams;
 use serde_json::json;
 
 use super::operate::{Common, ask};
-use crate::cli::WithHint;
-use crate::cli::check::key_value;
-use crate::cli::output::{self, complain, escape};
-use crate::cli::owner::as_owner;
-use crate::cli::socket::Received;
+use crate::WithHint;
+use crate::check::key_value;
+use crate::output::{self, complain, escape};
+use crate::owner::as_owner;
+use crate::socket::Received;
 
 /// Arguments of `glocal stream init`.
 #[derive(Debug, clap::Args)]

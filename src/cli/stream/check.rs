@@ -9,8 +9,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::findings::describe;
 use super::operate::{Common, receive, send};
-use crate::cli::output::{self, counted, stderr_is_terminal};
-use crate::cli::socket::Received;
+use crate::output::{self, counted, stderr_is_terminal};
+use crate::socket::Received;
 
 /// Arguments of `glocal stream check`.
 #[derive(Debug, clap::Args)]

@@ -9,8 +9,8 @@ use glocal_node::ops::protocol::status::Status;
 use glocal_node::ops::protocol::streams::{Action, Confirmed};
 
 use super::operate::{Common, ask};
-use crate::cli::output::{self, complain};
-use crate::cli::socket::{self, Received};
+use crate::output::{self, complain};
+use crate::socket::{self, Received};
 
 /// Arguments of `glocal stream confirm`.
 #[derive(Debug, clap::Args)]

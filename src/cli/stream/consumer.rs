@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::home::{Home, name};
 use super::units::{CENTURY, duration, show_period};
-use crate::cli::failure::with_hint;
-use crate::cli::output::counted;
-use crate::cli::usage;
+use crate::failure::with_hint;
+use crate::output::counted;
+use crate::usage;
 
 /// Arguments that select a consumer.
 #[derive(Debug, clap::Args)]

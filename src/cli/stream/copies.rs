@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::home::Home;
 use super::units::show_period;
-use crate::cli::output::{Out, complain, escape, further_table};
+use crate::output::{Out, complain, escape, further_table};
 
 /// Longest wait for the first answer of a new copy's origin.
 const FIRST_CONTACT: Duration = Duration::from_secs(2);
@@ -134,7 +134,7 @@ pub(super) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result
 /// Returns a copy as a JSON object, with the names that the information about a stream has.
 pub(crate) fn members(copy: &CopyInfo) -> Value {
     let nanos = |since: Duration| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX);
-    crate::cli::fields::without_nulls(json!({
+    crate::fields::without_nulls(json!({
         "name": copy.name,
         "site": copy.site,
         "state": copy.state,

@@ -17,9 +17,9 @@ use super::copies::{warn_of_ended, warn_of_origins};
 use super::home::{Home, name};
 use super::report::{origins, subjects};
 use super::settings::{Given, Limits, Origins, Reader, consumer_defaults, dead_letter_stream, subjects_of};
-use crate::cli::failure::with_hint;
-use crate::cli::output::complain;
-use crate::cli::topic::{self, Topics};
+use crate::failure::with_hint;
+use crate::output::complain;
+use crate::topic::{self, Topics};
 
 const EXAMPLES: &str = "\
 Examples:

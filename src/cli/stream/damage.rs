@@ -6,7 +6,7 @@ use glocal_core::text::shell_word;
 use serde_json::{Value, json};
 
 use super::home::{Home, at, is_damage, number};
-use crate::cli::failure::with_hint;
+use crate::failure::with_hint;
 
 /// Adds the next step to an error of the request `STREAM.MSG.GET` with the body `which`. Names a damaged message.
 pub(super) async fn advised(home: &Home, stream: &str, which: &Value, error: StreamError) -> anyhow::Error {

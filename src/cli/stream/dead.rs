@@ -12,8 +12,8 @@ use super::consumer::{Choice, Consumer};
 use super::get::Entry;
 use super::home::{Home, at, number};
 use super::report::print_list;
-use crate::cli::fields::{cells, text};
-use crate::cli::output::{complain, counted};
+use crate::fields::{cells, text};
+use crate::output::{complain, counted};
 
 /// Arguments of `glocal stream dead`.
 #[derive(Debug, clap::Args)]

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::copies::warn_of_consumers;
 use super::home::{Home, name};
-use crate::cli::input::{agrees, is_interactive};
-use crate::cli::output::counted;
+use crate::input::{agrees, is_interactive};
+use crate::output::counted;
 
 /// Arguments of `glocal stream purge`.
 #[derive(Debug, clap::Args)]

@@ -3,7 +3,7 @@
 use glocal_core::text::shell_word;
 use glocal_node::ops::protocol::streams::{Exported, Finding};
 
-use crate::cli::output::{self, complain, counted};
+use crate::output::{self, complain, counted};
 
 /// Prints a warning for each damaged or missing row that an export has met.
 pub(crate) fn warn(Exported { damaged, findings, .. }: &Exported) {

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::damage;
 use super::home::{Home, is_damage, name};
 use super::units::show_time;
-use crate::cli::message::object;
-use crate::cli::output::{Out, complain, counted, escape};
-use crate::cli::sealing::{OpenArgs, facts, refused, warn_refused};
+use crate::message::object;
+use crate::output::{Out, complain, counted, escape};
+use crate::sealing::{OpenArgs, facts, refused, warn_refused};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -12,12 +12,12 @@ use serde_json::Value;
 
 use self::outage::Outage;
 use super::local::{site_of_broker, sites_with_devices};
-use crate::cli::connect::ConnectArgs;
-use crate::cli::cuts;
-use crate::cli::failure::{may_have_arrived, outcome_unknown, rehint, with_hint};
-use crate::cli::output::{self, escape};
-use crate::cli::runtime::block_on;
-use crate::cli::units::seconds;
+use crate::connect::ConnectArgs;
+use crate::cuts;
+use crate::failure::{may_have_arrived, outcome_unknown, rehint, with_hint};
+use crate::output::{self, escape};
+use crate::runtime::block_on;
+use crate::units::seconds;
 
 mod outage;
 

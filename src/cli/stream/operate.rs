@@ -18,9 +18,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::paced::Paced;
-use crate::cli::output::{self, counted};
-use crate::cli::socket::{self, Broker, Received};
-use crate::cli::{WithHint, usage};
+use crate::output::{self, counted};
+use crate::socket::{self, Broker, Received};
+use crate::{WithHint, usage};
 
 /// Arguments of all commands for operators.
 #[derive(Debug, clap::Args)]
@@ -243,7 +243,7 @@ fn command(action: Action, tenant: Option<&TenantId>, key: Option<Keys>) -> Comm
 fn send_command(broker: Broker, command: Command) -> anyhow::Result<UnixStream> {
     let path = broker.socket()?;
     let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
-    let mut socket = connected.hint(crate::cli::socket::NOT_RUNNING_HINT)?;
+    let mut socket = connected.hint(crate::socket::NOT_RUNNING_HINT)?;
     socket::send(&mut socket, &Request::Stream(command))?;
     Ok(socket)
 }

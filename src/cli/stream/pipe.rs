@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 
-use crate::cli::output::PipeClosed;
+use crate::output::PipeClosed;
 
 /// Time for which the pipe is examined without a pause. A reader that waits for input takes it in this time.
 const SPIN: Duration = Duration::from_micros(200);

@@ -20,9 +20,9 @@ use super::home::Home;
 use super::pipe::Pipe;
 use super::units::{duration, show_duration};
 use super::worker::Worker;
-use crate::cli::failure::with_hint;
-use crate::cli::output::{Out, PipeClosed, complain, stderr_is_terminal};
-use crate::cli::sealing::OpenArgs;
+use crate::failure::with_hint;
+use crate::output::{Out, PipeClosed, complain, stderr_is_terminal};
+use crate::sealing::OpenArgs;
 
 const EXAMPLES: &str = "\
 Examples:

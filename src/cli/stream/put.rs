@@ -14,13 +14,13 @@ use tokio::sync::{Notify, mpsc};
 
 use super::home::Home;
 use super::units::{duration, from_now, time};
-use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
-use crate::cli::fields::without_nulls;
-use crate::cli::grants;
-use crate::cli::lines::Lines;
-use crate::cli::message::header;
-use crate::cli::publish::read_payload;
-use crate::cli::sealing::ToArgs;
+use crate::failure::{may_have_arrived, outcome_unknown, with_hint};
+use crate::fields::without_nulls;
+use crate::grants;
+use crate::lines::Lines;
+use crate::message::header;
+use crate::publish::read_payload;
+use crate::sealing::ToArgs;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -13,8 +13,8 @@ use super::consumer::state;
 use super::copies::{self, show_origin};
 use super::home::{Home, at, name, number};
 use super::units::{show_duration, show_period, show_size, show_time};
-use crate::cli::fields::{cells, without_nulls};
-use crate::cli::output::{self, Out, escape, further_table, note};
+use crate::fields::{cells, without_nulls};
+use crate::output::{self, Out, escape, further_table, note};
 
 /// Arguments of `glocal stream list`.
 #[derive(Debug, clap::Args)]

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::home::{Home, at, name};
 use super::report::print_list;
-use crate::cli::failure::with_hint;
-use crate::cli::fields::cells;
+use crate::failure::with_hint;
+use crate::fields::cells;
 
 /// Arguments of `glocal stream schedules`.
 #[derive(Debug, clap::Args)]

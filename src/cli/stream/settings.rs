@@ -13,7 +13,7 @@ use super::copies::{kept, origin};
 use super::home::name;
 use super::put::schedules_of;
 use super::units::{duration, size};
-use crate::cli::topic::{self, Topics};
+use crate::topic::{self, Topics};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Copies")]

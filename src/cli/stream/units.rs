@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::cli::units;
-pub(super) use crate::cli::units::{size, time};
+use crate::units;
+pub(super) use crate::units::{size, time};
 
 const SECOND: u64 = 1_000_000_000;
 /// Units of time with their nanoseconds, in rising order.

@@ -9,7 +9,7 @@ use glocal_client::{Acknowledgement, Pulled, RequestError, StreamError, Streams}
 
 use super::consumer::Consumer;
 use super::home::Home;
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// Time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -8,9 +8,9 @@ use glocal_enroll::api::ClientInfo;
 use glocal_fabric::diff::some;
 
 use super::desk::Desk;
-use crate::cli::failure::with_hint;
-use crate::cli::output::{complain, note};
-use crate::cli::rules::SCHEDULES_STAY;
+use crate::failure::with_hint;
+use crate::output::{complain, note};
+use crate::rules::SCHEDULES_STAY;
 
 pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
     warn_of_one_access(&part.rules);

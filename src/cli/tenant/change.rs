@@ -17,14 +17,14 @@ use super::declared::Declared;
 use super::desk::Desk;
 use super::steps::Steps;
 use super::{cautions, streams};
-use crate::cli::clients::warn_of_confinement;
-use crate::cli::connect::connect;
-use crate::cli::control::WaitArgs;
-use crate::cli::failure::with_hint;
-use crate::cli::input::{agrees, is_interactive, read_plan_text};
-use crate::cli::output::{self, complain, escape, note};
-use crate::cli::reach::{self, Reporter};
-use crate::cli::stream::{Home, at_sites};
+use crate::clients::warn_of_confinement;
+use crate::connect::connect;
+use crate::control::WaitArgs;
+use crate::failure::with_hint;
+use crate::input::{agrees, is_interactive, read_plan_text};
+use crate::output::{self, complain, escape, note};
+use crate::reach::{self, Reporter};
+use crate::stream::{Home, at_sites};
 
 /// Time in which new rules usually reach a home that is not the controller. Only then does it know who has lost rights.
 const RULES_DELAY: Duration = Duration::from_millis(300);

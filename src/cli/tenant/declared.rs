@@ -9,9 +9,9 @@ use glocal_core::name::RawFilter;
 use glocal_settings::{At, Problem, RawValue, Reader as Table, Wrong};
 use glocal_wire::mqtt::names::topic_warning;
 
-use crate::cli::stream::settings::{Given, Limits, Origins, Reader, subjects_of};
-use crate::cli::stream::{copies, duration, name};
-use crate::cli::topic;
+use crate::stream::settings::{Given, Limits, Origins, Reader, subjects_of};
+use crate::stream::{copies, duration, name};
+use crate::topic;
 
 /// Largest limit that the API can express.
 const LARGEST: u64 = i64::MAX.unsigned_abs();

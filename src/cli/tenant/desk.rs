@@ -11,11 +11,11 @@ use glocal_enroll::{Chain, Controller, EnrollError, api};
 use glocal_fabric::apply::now;
 use glocal_wire::bundle::{SignedRequest, decode_answer};
 
-use crate::cli::connect::connect;
-use crate::cli::failure::{may_have_arrived, outcome_unknown, with_hint};
-use crate::cli::inquire::Inquirer;
-use crate::cli::output::escape;
-use crate::cli::usage;
+use crate::connect::connect;
+use crate::failure::{may_have_arrived, outcome_unknown, with_hint};
+use crate::inquire::Inquirer;
+use crate::output::escape;
+use crate::usage;
 
 /// Connection to the *re-signer*, the broker that signs administrators' changes into the fabric's rules.
 enum Way {
@@ -41,7 +41,7 @@ impl Desk {
             ));
         };
         if let Ok(controller) = Controller::of(&options) {
-            crate::cli::renewal::before_use(&options).await;
+            crate::renewal::before_use(&options).await;
             let tenant = Chain::of(&options)?.name().tenant.clone();
             // A controller that is out of reach may still be at the end of an edge.
             let probe = controller.get::<serde_json::Value>(api::BROKERS).await;

@@ -9,8 +9,8 @@ use glocal_core::sender::SENDER_KEY;
 use glocal_fabric::node_config::quoted;
 use glocal_settings::units::exact_size;
 
-use crate::cli::stream::copies::show_origin;
-use crate::cli::stream::{at_sites, schedules_of};
+use crate::stream::copies::show_origin;
+use crate::stream::{at_sites, schedules_of};
 
 /// All keys of one table, each with its value in TOML, or `None` for the default.
 pub(super) type Keys = Vec<(&'static str, Option<String>)>;

@@ -13,8 +13,8 @@ use glocal_settings::units::exact_size;
 
 use super::declared::{Bucket, Consumer, Declared, Entry};
 use super::keys::{self, Keys};
-use crate::cli::stream::at_sites;
-use crate::cli::stream::settings::{Given, collide, consumer_defaults, dead_letter_stream};
+use crate::stream::at_sites;
+use crate::stream::settings::{Given, collide, consumer_defaults, dead_letter_stream};
 
 /// What the home has.
 #[derive(Debug, Default)]

@@ -11,9 +11,9 @@ use serde_json::Value;
 use super::declared::Declared;
 use super::keys::{self, Keys};
 use super::steps::{Action, Held, Step};
-use crate::cli::bucket::Buckets;
-use crate::cli::output::complain;
-use crate::cli::stream::{Home, at_sites, grows_unseen};
+use crate::bucket::Buckets;
+use crate::output::complain;
+use crate::stream::{Home, at_sites, grows_unseen};
 
 /// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home can follow the file.
 pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<Held> {

@@ -6,10 +6,10 @@ use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::{TenantPlan, site_name};
 
-use crate::cli::control::Control;
-use crate::cli::output::note;
-use crate::cli::sites::{describe, name_of};
-use crate::cli::units;
+use crate::control::Control;
+use crate::output::note;
+use crate::sites::{describe, name_of};
+use crate::units;
 
 /// Flags of a broker that is a site.
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ impl Args {
         }
         // A site needs a broker that the plan already has.
         let text = draft.text();
-        let plan = control.directory.parse(&text).map_err(crate::cli::control::advised)?;
+        let plan = control.directory.parse(&text).map_err(crate::control::advised)?;
         *draft = Draft::new(&text, plan.clone())?;
         let is_wanted = |tenant: &&TenantPlan| match named {
             [] => plan.node(broker).is_some_and(|node| node.is_site_of(tenant)),

@@ -8,11 +8,11 @@ use ratatui::style::{Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{self, Paragraph, Table, TableState};
 
-use crate::cli::inquire::Common;
-use crate::cli::output::escape;
-use crate::cli::sessions::remedy::objection;
-use crate::cli::sessions::survey::Survey;
-use crate::cli::sessions::view::{self, List, fitting_columns};
+use crate::inquire::Common;
+use crate::output::escape;
+use crate::sessions::remedy::objection;
+use crate::sessions::survey::Survey;
+use crate::sessions::view::{self, List, fitting_columns};
 
 const KEYS: &str = "Tab list   ←→ order, and hidden columns   ↑↓ row   q quit";
 /// Maximum number of lines about brokers that do not answer.

@@ -54,9 +54,10 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         ],
     ),
     ("src/sim/", "glocal-sim", &["glocal-core", "glocal-wire", "glocal-engine", "glocal-stream"]),
+    ("", "glocal", &["glocal-cli"]),
     (
-        "",
-        "glocal",
+        "src/cli/",
+        "glocal-cli",
         &[
             "glocal-core",
             "glocal-wire",
@@ -88,14 +89,14 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
             "glocal-migrate",
             "glocal-node",
             "glocal-store",
-            "glocal",
+            "glocal-cli",
         ],
         "core, wire, engine, stream and sim know no runtime",
     ),
-    ("quinn", &["glocal-client", "glocal-node", "glocal"], "sockets belong to node and client"),
+    ("quinn", &["glocal-client", "glocal-node", "glocal-cli"], "sockets belong to node and client"),
     (
         "rustls",
-        &["glocal-client", "glocal-enroll", "glocal-migrate", "glocal-node", "glocal-pki", "glocal-store", "glocal"],
+        &["glocal-client", "glocal-enroll", "glocal-migrate", "glocal-node", "glocal-pki", "glocal-store", "glocal-cli"],
         "TLS belongs to node and clients; pki uses only HPKE, and store passes on the node's settings",
     ),
     ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),
@@ -109,10 +110,10 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
     ("bincode", &["glocal-wire"], "one codec, in one place, under a limit"),
     (
         "anyhow",
-        &["glocal", "glocal-load"],
+        &["glocal-cli", "glocal-load"],
         "libraries have one error enum per operation; a load program ends at the first error",
     ),
-    ("clap", &["glocal"], "the command line belongs to the binary"),
+    ("clap", &["glocal-cli"], "the command line belongs to one crate"),
 ];
 
 /// Crates without I/O, and the words that they must not contain outside tests.

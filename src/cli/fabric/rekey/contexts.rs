@@ -4,9 +4,9 @@
 use glocal_fabric::issue::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};
 
-use crate::cli::context_store::Store;
-use crate::cli::control::Control;
-use crate::cli::join::keys::Keys;
+use crate::context_store::Store;
+use crate::control::Control;
+use crate::join::keys::Keys;
 
 /// Names of the contexts with a certificate of a retired CA.
 #[derive(Default)]

@@ -14,9 +14,9 @@ use glocal_fabric::rekey::{Phase, ROOT_KEY, Rekey};
 use serde_json::{Value, json};
 
 use super::contexts::Contexts;
-use crate::cli::control::Control;
-use crate::cli::failure::with_hint;
-use crate::cli::output::{self, counted};
+use crate::control::Control;
+use crate::failure::with_hint;
+use crate::output::{self, counted};
 
 /// Longest wait for the brokers that are about to renew.
 const BROKERS_PATIENCE: Duration = Duration::from_secs(5);

@@ -12,15 +12,15 @@ use glocal_fabric::{Above, Options, Plan};
 use serde_json::json;
 
 use super::{Common, confirm};
-use crate::cli::control::{Control, advised};
-use crate::cli::fabric::caution::{warn_of_backlogs, warn_of_single_port};
-use crate::cli::failure::with_hint;
-use crate::cli::input::{self, is_interactive};
-use crate::cli::output::{self, complain, note};
-use crate::cli::usage;
+use crate::control::{Control, advised};
+use crate::fabric::caution::{warn_of_backlogs, warn_of_single_port};
+use crate::failure::with_hint;
+use crate::input::{self, is_interactive};
+use crate::output::{self, complain, note};
+use crate::usage;
 
 /// Applies a plan to the running fabric; by default the controller's own file.
-pub(in crate::cli::fabric) fn run(
+pub(in crate::fabric) fn run(
     file: Option<&Path>,
     options: Options,
     (yes, is_dry): (bool, bool),

@@ -19,11 +19,11 @@ use glocal_fabric::plan::TenantPlan;
 use serde_json::json;
 
 use super::{RemoveArgs, confirm};
-use crate::cli::control::{Control, advised};
-use crate::cli::fabric::caution::status_of_home;
-use crate::cli::failure::with_hint;
-use crate::cli::input::is_interactive;
-use crate::cli::output::{complain, counted, note};
+use crate::control::{Control, advised};
+use crate::fabric::caution::status_of_home;
+use crate::failure::with_hint;
+use crate::input::is_interactive;
+use crate::output::{complain, counted, note};
 
 /// Time for which the sites must have nothing left. It exceeds the time for which a site on a metered edge holds messages back.
 const QUIET: Duration = Duration::from_secs(5);

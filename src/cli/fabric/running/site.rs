@@ -9,9 +9,9 @@ use glocal_fabric::plan::{TenantPlan, node_name, site_name};
 use serde_json::json;
 
 use super::Common;
-use crate::cli::control::tenant_id;
-use crate::cli::sites::{describe, document, name_of};
-use crate::cli::units;
+use crate::control::tenant_id;
+use crate::sites::{describe, document, name_of};
+use crate::units;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -24,7 +24,7 @@ Run the command again to change its quotas. All brokers of the tenant need relea
 /// Arguments of `glocal fabric add site`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub(in crate::cli::fabric) struct Args {
+pub(in crate::fabric) struct Args {
     /// Id or real name of the tenant.
     tenant: String,
     /// Broker that stores the site's streams.

@@ -14,11 +14,11 @@ use tokio::sync::Notify;
 
 use super::logins::Logins;
 use super::report::Report;
-use crate::cli::enrol::{device_options, is_marked_as_device, mark_as_device};
-use crate::cli::failure::with_hint;
-use crate::cli::join::keys::{CERTIFICATE, KEY};
-use crate::cli::output::complain;
-use crate::cli::renewal::EARLY_PATIENCE;
+use crate::enrol::{device_options, is_marked_as_device, mark_as_device};
+use crate::failure::with_hint;
+use crate::join::keys::{CERTIFICATE, KEY};
+use crate::output::complain;
+use crate::renewal::EARLY_PATIENCE;
 
 /// File with the broker that the controller has named, for a start in a cut.
 const BROKER: &str = ".broker";

@@ -25,7 +25,7 @@ use super::logins::Logins;
 use super::relay::{Device, Relay, Stream, turn_away};
 use super::report::{Reason, Report};
 use super::server_certificate::ServerCertificate;
-use crate::cli::proxy::listening::ACCEPT_PAUSE;
+use crate::proxy::listening::ACCEPT_PAUSE;
 
 const MQTT: Service = Service { name: "MQTT", subprotocols: &["mqtt", "mqttv3.1"] };
 /// Delay of the answer to a wrong password. A client that guesses keeps its places meanwhile, so it is the one that gives way.

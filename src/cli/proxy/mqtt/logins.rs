@@ -13,9 +13,9 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::watch::Watch;
-use crate::cli::failure::with_hint;
-use crate::cli::output::{complain, counted};
-use crate::cli::proxy::passwords::{self, Hash, Passwords};
+use crate::failure::with_hint;
+use crate::output::{complain, counted};
+use crate::proxy::passwords::{self, Hash, Passwords};
 
 /// Number of refused lines that are named.
 const LINES_SHOWN: usize = 10;

@@ -14,8 +14,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 
 use super::logins::Logins;
-use crate::cli::output::complain;
-use crate::cli::proxy::listening::ACCEPT_PAUSE;
+use crate::output::complain;
+use crate::proxy::listening::ACCEPT_PAUSE;
 
 /// Longest head of a request for the metrics, in bytes.
 const HEAD_BYTES: u64 = 16 * 1024;

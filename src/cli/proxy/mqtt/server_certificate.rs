@@ -16,7 +16,7 @@ use rustls_pki_types::pem::PemObject as _;
 use tokio_rustls::TlsAcceptor;
 
 use super::watch::Watch;
-use crate::cli::output::complain;
+use crate::output::complain;
 
 pub(super) struct ServerCertificate {
     chain: PathBuf,

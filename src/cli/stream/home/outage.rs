@@ -7,7 +7,7 @@ use std::time::Duration;
 use glocal_client::StreamError;
 
 use super::{Home, NO_HOME, NO_SITE};
-use crate::cli::output::complain;
+use crate::output::complain;
 
 /// Pause before a request that found no home is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

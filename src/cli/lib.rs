@@ -87,9 +87,6 @@ mod whoami;
 
 pub(crate) use failure::{WithHint, usage};
 
-/// Version with the commit, which `build.rs` finds out.
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
-
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
     .usage(AnsiColor::Green.on_default().bold())
@@ -108,7 +105,7 @@ Exit codes: 0 ok, 1 refused or failed, 2 wrong usage.";
 
 /// One fabric, many organisations: federated message brokers with mutual TLS.
 #[derive(Debug, Parser)]
-#[command(name = "glocal", version = VERSION, styles = STYLES, after_help = EXAMPLES, max_term_width = 100)]
+#[command(name = "glocal", version, styles = STYLES, after_help = EXAMPLES, max_term_width = 100)]
 #[command(subcommand_required = true, arg_required_else_help = true, propagate_version = true)]
 pub(crate) struct Cli {
     /// Prints more log lines on standard error; repeat for more.
@@ -226,13 +223,14 @@ enum Command {
 }
 
 /// Returns the definition of the command line.
-fn command() -> clap::Command {
-    help::grouped(Cli::command())
+fn command(version: &'static str) -> clap::Command {
+    help::grouped(Cli::command().version(version))
 }
 
 /// Parses the command line and runs the subcommand.
-pub(crate) fn main() -> ExitCode {
-    let cli = match command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
+#[must_use]
+pub fn main(version: &'static str) -> ExitCode {
+    let cli = match command(version).try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
             // clap returns help and version as errors, but they are successes.
