@@ -283,8 +283,7 @@ mod tests {
 
     #[test]
     fn the_hint_for_the_root_key_follows_the_kind_of_error() {
-        let hint =
-            |error: ApplyError| format!("{:?}", advised(error.into()).downcast_ref::<crate::failure::Failure>());
+        let hint = |error: ApplyError| format!("{:?}", advised(error.into()).downcast_ref::<crate::failure::Failure>());
         let conflicts = |text: &str| vec![FileError { path: "ca.pem".into(), text: text.to_owned() }];
         assert!(hint(ApplyError::NeedsRootKey(conflicts("in other words"))).contains("--root-key"));
         assert!(!hint(ApplyError::Conflicts(conflicts("the private key of the root"))).contains("--root-key"));

@@ -10,7 +10,7 @@ use crate::error::ConnectError;
 use crate::establish::{Established, exchange_hello};
 use crate::options::{Address, ConnectOptions, Scheme};
 use crate::state::{Inner, Session};
-use crate::transport::Link;
+use crate::transport::Dialled;
 
 /// Number of events that such a client keeps. Each costs memory, and a broker has many of these clients.
 const KEPT_EVENTS: usize = 1;
@@ -33,8 +33,8 @@ impl Client {
     {
         let address = Address::new(Scheme::Tls, "localhost", 0);
         let (reader, writer) = tokio::io::split(stream);
-        let mut link = Link { reader: Box::new(reader), writer: Box::new(writer), quic: None };
-        let failed = |source, _: &Link| ConnectError::Unreachable { address: address.clone(), source };
+        let mut link = Dialled { reader: Box::new(reader), writer: Box::new(writer), quic: None };
+        let failed = |source, _: &Dialled| ConnectError::Unreachable { address: address.clone(), source };
         let (welcome, received) = exchange_hello(&options, &address, &mut link, failed).await?;
 
         let session = Session::new(address, welcome);

@@ -16,11 +16,11 @@ use crate::options::{Address, ConnectOptions};
 use crate::race::{race, race_targets};
 use crate::state::Session;
 use crate::tls;
-use crate::transport::{self, Link, Route};
+use crate::transport::{self, Dialled, Route};
 
 /// A connection after the broker's `Welcome`.
 pub(crate) struct Established {
-    pub(crate) link: Link,
+    pub(crate) link: Dialled,
     pub(crate) session: Session,
     /// Bytes received after the `Welcome`.
     pub(crate) received: BytesMut,
@@ -85,7 +85,7 @@ async fn attempt_at(
     let mut link = timeout_at(deadline, transport::dial(address, route, tls))
         .await
         .map_err(|_| late("connection and TLS handshake"))??;
-    let failed = |failure, link: &Link| transport::refusal(address, tls, &failure, link.quic.as_ref());
+    let failed = |failure, link: &Dialled| transport::refusal(address, tls, &failure, link.quic.as_ref());
     let (mut welcome, received) = timeout_at(deadline, exchange_hello(options, address, &mut link, failed))
         .await
         .map_err(|_| late("the broker's welcome"))??;
@@ -101,8 +101,8 @@ async fn attempt_at(
 pub(crate) async fn exchange_hello(
     options: &ConnectOptions,
     address: &Address,
-    link: &mut Link,
-    failed: impl FnOnce(io::Error, &Link) -> ConnectError,
+    link: &mut Dialled,
+    failed: impl FnOnce(io::Error, &Dialled) -> ConnectError,
 ) -> Result<(Welcome, BytesMut), ConnectError> {
     let protocol = |reason: String| ConnectError::Protocol { address: address.clone(), reason };
     let hello = Hello {

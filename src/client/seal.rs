@@ -182,7 +182,7 @@ impl Sealer {
     /// # Errors
     /// [`OpenError`].
     pub fn open_stored(&self, subject: Option<&str>, envelope: &[u8]) -> Result<Opened, OpenError> {
-        self.count(self.open_message(subject, envelope, agents::Origin::Stored))
+        self.count(self.open_message(subject, envelope, agents::Arrival::Stored))
     }
 
     /// Opens a reply. It must be for this request, and from one of its recipients.
@@ -265,14 +265,14 @@ impl Sealer {
     }
 
     fn open_at(&self, subject: &str, envelope: &[u8], now: UnixTime) -> Result<Opened, OpenError> {
-        self.once(self.open_message(Some(subject), envelope, agents::Origin::Live)?, now)
+        self.once(self.open_message(Some(subject), envelope, agents::Arrival::Live)?, now)
     }
 
     fn open_message(
         &self,
         subject: Option<&str>,
         envelope: &[u8],
-        origin: agents::Origin,
+        origin: agents::Arrival,
     ) -> Result<Opened, OpenError> {
         let opened = self.unseal(envelope, |contents| match contents.answers {
             // Otherwise a broker could turn a reply into a command to the requester.

@@ -35,7 +35,7 @@ pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// A connection to a server that the verifier accepted, before the broker's welcome.
-pub(crate) struct Link {
+pub(crate) struct Dialled {
     pub(crate) reader: Reader,
     pub(crate) writer: Writer,
     pub(crate) quic: Option<QuicLink>,
@@ -93,7 +93,7 @@ pub(crate) async fn routes(
 }
 
 /// Connects to `address` on one of its routes.
-pub(crate) async fn dial(address: &Address, route: Route, tls: &TlsConfig) -> Result<Link, ConnectError> {
+pub(crate) async fn dial(address: &Address, route: Route, tls: &TlsConfig) -> Result<Dialled, ConnectError> {
     let name = ServerName::try_from(address.host().to_owned()).map_err(|_| ConnectError::Resolve {
         address: address.clone(),
         source: io::Error::from(io::ErrorKind::InvalidInput),
@@ -113,7 +113,7 @@ async fn dial_tls(
     tcp: TcpStream,
     name: ServerName<'static>,
     tls: &TlsConfig,
-) -> Result<Link, ConnectError> {
+) -> Result<Dialled, ConnectError> {
     let stream = TlsConnector::from(Arc::clone(&tls.rustls))
         .connect(name, BufReader::with_capacity(READ_AHEAD_BYTES, tcp))
         .await
@@ -124,10 +124,10 @@ async fn dial_tls(
         return Err(ConnectError::RefusedProtocol { address: address.clone() });
     }
     let (reader, writer) = tokio::io::split(stream);
-    Ok(Link { reader: Box::new(reader), writer: Box::new(writer), quic: None })
+    Ok(Dialled { reader: Box::new(reader), writer: Box::new(writer), quic: None })
 }
 
-async fn dial_quic(address: &Address, target: SocketAddr, tls: &TlsConfig) -> Result<Link, ConnectError> {
+async fn dial_quic(address: &Address, target: SocketAddr, tls: &TlsConfig) -> Result<Dialled, ConnectError> {
     let failed = |reason: String| ConnectError::Handshake { address: address.clone(), reason };
     let crypto = QuicClientConfig::try_from(Arc::clone(&tls.rustls)).map_err(|error| failed(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
@@ -152,7 +152,7 @@ async fn dial_quic(address: &Address, target: SocketAddr, tls: &TlsConfig) -> Re
     }
     let (writer, reader) = connection.open_bi().await.map_err(|error| quic_refusal(address, tls, &error))?;
     let quic = Some(QuicLink { connection, endpoint });
-    Ok(Link { reader: Box::new(reader), writer: Box::new(writer), quic })
+    Ok(Dialled { reader: Box::new(reader), writer: Box::new(writer), quic })
 }
 
 fn quic_transport() -> TransportConfig {

@@ -47,7 +47,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use self::call::{Call, Peer, Response};
+use self::call::{Call, Caller, Response};
 use self::queues::{Queue, Queues};
 use crate::Directory;
 use crate::directory::reports;
@@ -226,7 +226,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         return controller.context.controller.enrolment.refused.add(1);
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let peer = Arc::new(Peer {
+    let peer = Arc::new(Caller {
         remote: place.remote(),
         chain,
         known: CancellationToken::new(),
@@ -252,7 +252,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     }
 }
 
-async fn answer(controller: Arc<Controller>, peer: Arc<Peer>, request: Request<Incoming>) -> Response {
+async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<Incoming>) -> Response {
     if let Err(error) = check_plain_head(&request) {
         controller.context.controller.enrolment.refused.add(1);
         return call::malformed(error);

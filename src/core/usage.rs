@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use day::Day;
-pub use record::{Ending, Head, Record, RecordError, Row, split_records};
+pub use record::{Ending, Heading, Record, RecordError, Row, split_records};
 pub use summary::{By, Gap, GapKind, Sum, Summary};
 
 use crate::name::prefix::STREAMS_PREFIX;

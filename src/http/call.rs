@@ -48,7 +48,7 @@ pub struct Host {
 }
 
 /// State of a connection that has a session.
-pub(crate) struct Link {
+pub(crate) struct OpenSession {
     pub(crate) client: Client,
     pub(crate) host: Host,
     pub(crate) memory: Memory,
@@ -59,7 +59,7 @@ pub(crate) struct Link {
 
 /// A request whose route and query are checked.
 pub(crate) struct Call {
-    pub(crate) link: Arc<Link>,
+    pub(crate) link: Arc<OpenSession>,
     pub(crate) target: Target,
     pub(crate) headers: HeaderMap,
     /// The handlers of keys, of objects and of `PUT` check these. For all others, `dispatch` does.

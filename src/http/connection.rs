@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Du
 use tokio::time::timeout;
 
 use crate::answer;
-use crate::call::{Host, Link};
+use crate::call::{Host, OpenSession};
 use crate::dispatch::respond;
 use crate::failure::Failure;
 use crate::inflow::{Gate, Inflow};
@@ -40,7 +40,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: Du
     let pipe = tokio::io::join(Inflow::new(from_session, gate.clone()), to_session);
     match Client::attach(options(&host), pipe).await {
         Ok((client, client_work)) => {
-            let link = Arc::new(Link { client, host, memory, gate, last_bucket: Mutex::default() });
+            let link = Arc::new(OpenSession { client, host, memory, gate, last_bucket: Mutex::default() });
             let requests = async {
                 // The client is dropped with the last request. This ends the session, and with it a waiting pull.
                 serve_requests(&mut stream, link).await;
@@ -74,7 +74,7 @@ fn builder() -> http1::Builder {
     builder
 }
 
-async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut Watched<S>, link: Arc<Link>) {
+async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut Watched<S>, link: Arc<OpenSession>) {
     let service = service_fn(|request| respond(Arc::clone(&link), request).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
     // An error concerns only this client, and it cannot be told.

@@ -12,7 +12,7 @@ use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYP
 use hyper::{Method, Request, StatusCode};
 
 use crate::answer::{self, Answer, Outcome};
-use crate::call::{Call, Link};
+use crate::call::{Call, OpenSession};
 use crate::conditions::{Conditions, ResourceState};
 use crate::digest::Digests;
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ use crate::target::Target;
 use crate::{head, json, meaning, origin};
 
 /// Answers one request.
-pub(crate) async fn respond(link: Arc<Link>, request: Request<Incoming>) -> Answer {
+pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) -> Answer {
     let checked = origin::check(request.headers(), &link.host.is_listed);
     let (mut answer, origin) = match (checked, head::check(&request)) {
         (checked, Err(error)) => (last(&link, error.into()), checked.ok().flatten()),
@@ -49,7 +49,7 @@ pub(crate) async fn respond(link: Arc<Link>, request: Request<Incoming>) -> Answ
     answer
 }
 
-async fn carry_out(link: &Arc<Link>, request: Request<Incoming>) -> Answer {
+async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answer {
     let (head, body) = request.into_parts();
     let mut input = Input::new(body);
     let mut reserved = link.memory.reservation();
@@ -170,7 +170,7 @@ fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reserved) -> Resul
 }
 
 /// Answers a request without a route.
-fn unknown(link: &Link, path: &str) -> Answer {
+fn unknown(link: &OpenSession, path: &str) -> Answer {
     let methods = methods(path).join(", ");
     if methods.is_empty() {
         let text = "there is no such route; GET /v1/openapi.json lists all, such as GET /v1/streams";
@@ -181,6 +181,6 @@ fn unknown(link: &Link, path: &str) -> Answer {
 }
 
 /// Answers a request whose body may be unread, so that no other request can follow on its connection.
-fn last(link: &Link, failure: Failure) -> Answer {
+fn last(link: &OpenSession, failure: Failure) -> Answer {
     answer::with(answer::failed(&link.memory, failure), CONNECTION, "close")
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::MigrateError;
 use crate::info::{Consumer, Purpose, Stream};
-use crate::server::{Delivery, Link, Server};
+use crate::server::{Delivery, Server, ServerConnection};
 
 #[derive(Deserialize)]
 struct Refusal {
@@ -42,7 +42,7 @@ struct Page<T> {
 /// Account on the server. It connects when it is needed.
 pub(crate) struct Account {
     server: Server,
-    link: Option<Link>,
+    link: Option<ServerConnection>,
     /// Size of the messages to ask for at once, in bytes.
     read_bytes: u64,
 }
@@ -72,10 +72,10 @@ impl Account {
         self.link = None;
     }
 
-    pub(crate) async fn link(&mut self) -> Result<&mut Link, MigrateError> {
+    pub(crate) async fn link(&mut self) -> Result<&mut ServerConnection, MigrateError> {
         let link = match self.link.take() {
             Some(link) => link,
-            None => Box::pin(Link::open(&self.server)).await?,
+            None => Box::pin(ServerConnection::open(&self.server)).await?,
         };
         Ok(self.link.insert(link))
     }

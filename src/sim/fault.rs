@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use glocal_core::limits::KEEP_ALIVE_MS;
 use glocal_core::time::Time;
-use glocal_engine::bridge::liveness::{Liveness, Peer};
+use glocal_engine::bridge::liveness::{Liveness, Pulse};
 use glocal_engine::driver::Command;
 
 use crate::bridge::Stage;
@@ -150,7 +150,7 @@ impl World {
         let (end, other) = bridge.pair(side);
         let Some(incarnation) = end.incarnation.as_mut().filter(|_| end.stage == Stage::Up) else { return };
         let peer = incarnation.check(end.received, rtt_micros, now);
-        if peer == Peer::Dead {
+        if peer == Pulse::Dead {
             return self.give_up(edge, side);
         }
         if now >= end.keep_alive_at {
@@ -159,7 +159,7 @@ impl World {
                 enqueue(&mut other.control, now, delay, Bytes::new());
             }
         }
-        let is_silent = peer == Peer::Silent;
+        let is_silent = peer == Pulse::Silent;
         if std::mem::replace(&mut end.is_silent, is_silent) != is_silent {
             self.report_silence(edge, side, is_silent);
         }

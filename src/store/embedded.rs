@@ -35,7 +35,7 @@ use redb::Database;
 
 use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
-pub(crate) use self::values::Batch;
+pub(crate) use self::values::UnlinkedValues;
 use crate::StoreError;
 use crate::disk::{self, Disk, DiskUse};
 use crate::edit::Edits;
@@ -89,7 +89,7 @@ struct Files {
     appender: Option<Appender>,
     /// The same for checkpoints.
     spill: Option<Appender>,
-    /// Reference count for each segment, which its [`Batch`]es share.
+    /// Reference count for each segment, which its [`UnlinkedValues`]es share.
     pins: BTreeMap<u64, Arc<()>>,
     logged: Logged,
     checkpoint: Checkpoint,

@@ -42,7 +42,7 @@ pub(crate) struct Header(pub(crate) [u8; HEADER_BYTES]);
 
 /// Reference to a page.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Link {
+pub(crate) struct PageRef {
     number: u64,
     pub(crate) checksum: u128,
     pub(crate) shape: Shape,
@@ -76,12 +76,12 @@ impl Header {
     }
 
     /// Returns the root of the list of the store's tables. Returns `None` if redb will verify or refuse the commit by itself.
-    pub(crate) fn tables(&self) -> Option<Link> {
+    pub(crate) fn tables(&self) -> Option<PageRef> {
         self.root(SLOT_HAS_TABLES_AT, SLOT_TABLES_AT)
     }
 
     /// The same for redb's own tables.
-    pub(crate) fn own_tables(&self) -> Option<Link> {
+    pub(crate) fn own_tables(&self) -> Option<PageRef> {
         self.root(SLOT_HAS_OWN_TABLES_AT, SLOT_OWN_TABLES_AT)
     }
 
@@ -99,7 +99,7 @@ impl Header {
     }
 
     /// Returns the bytes of the file that a page covers.
-    pub(crate) fn extent(&self, link: Link) -> Option<Range<u64>> {
+    pub(crate) fn extent(&self, link: PageRef) -> Option<Range<u64>> {
         let header_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_HEADER_PAGES_AT)?));
         let data_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_DATA_PAGES_AT)?));
         // A page number has 20 bits for the index, 20 for the region, and at the top 5 for the size as a power of two.
@@ -121,7 +121,7 @@ impl Header {
         if self.0[FLAGS_AT] & SECOND_SLOT_IS_PRIMARY == 0 { SLOTS_AT } else { SLOTS_AT + SLOT_BYTES }
     }
 
-    fn root(&self, flag_at: usize, root_at: usize) -> Option<Link> {
+    fn root(&self, flag_at: usize, root_at: usize) -> Option<PageRef> {
         let slot: [u8; SLOT_BYTES] = bytes_at(&self.0, self.slot_at())?;
         let checksum = u128::from_le_bytes(bytes_at(&slot, SLOT_CHECKSUM_AT)?);
         let is_sound = slot[0] == SLOT_FORMAT && checksum == XxHash3_128::oneshot(&slot[..SLOT_CHECKSUM_AT]);
@@ -158,7 +158,7 @@ impl<'p> Page<'p> {
     }
 
     /// Returns the pages to which a sound page refers.
-    pub(crate) fn links(self) -> Vec<Link> {
+    pub(crate) fn links(self) -> Vec<PageRef> {
         if !self.is_leaf() {
             (0..=self.count()).filter_map(|position| self.child(position)).collect()
         } else if self.shape.table == Table::List {
@@ -193,10 +193,10 @@ impl<'p> Page<'p> {
         bytes_at(self.bytes, 2).map_or(0, |count| u16::from_le_bytes(count).into())
     }
 
-    fn child(self, position: usize) -> Option<Link> {
+    fn child(self, position: usize) -> Option<PageRef> {
         let number = u64::from_le_bytes(bytes_at(self.bytes, 8 + 16 * (self.count() + 1) + 8 * position)?);
         let checksum = u128::from_le_bytes(bytes_at(self.bytes, 8 + 16 * position)?);
-        Some(Link { number, checksum, shape: self.shape })
+        Some(PageRef { number, checksum, shape: self.shape })
     }
 
     fn separators_at(self) -> usize {
@@ -231,7 +231,7 @@ impl<'p> Page<'p> {
 }
 
 /// Returns the root of a table, unless that is empty.
-fn root_of(name: &[u8], definition: &[u8]) -> Option<Link> {
+fn root_of(name: &[u8], definition: &[u8]) -> Option<PageRef> {
     let has = |field_at: usize| definition.get(field_at).is_some_and(|byte| *byte != 0);
     let width = |field_at: usize| length_at(definition, field_at + 1).filter(|_| has(field_at));
     let table = match name {
@@ -243,10 +243,10 @@ fn root_of(name: &[u8], definition: &[u8]) -> Option<Link> {
     link_at(definition, TABLE_ROOT_AT + 1, shape).filter(|_| has(TABLE_ROOT_AT))
 }
 
-fn link_at(bytes: &[u8], at: usize, shape: Shape) -> Option<Link> {
+fn link_at(bytes: &[u8], at: usize, shape: Shape) -> Option<PageRef> {
     let number = u64::from_le_bytes(bytes_at(bytes, at)?);
     let checksum = u128::from_le_bytes(bytes_at(bytes, at + 8)?);
-    Some(Link { number, checksum, shape })
+    Some(PageRef { number, checksum, shape })
 }
 
 fn length_at(bytes: &[u8], at: usize) -> Option<usize> {

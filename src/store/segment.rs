@@ -164,19 +164,19 @@ impl Appender {
 
 /// Writer of a segment, as its first bytes show it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Origin {
+pub(crate) enum SegmentMaker {
     Stamped(Stamp),
     EarlierRelease,
     /// The file is empty, torn, damaged or unreadable. That concerns only its own messages.
     Unknown,
 }
 
-pub(crate) fn origin(disk: &Disk, segment: u64) -> Origin {
+pub(crate) fn origin(disk: &Disk, segment: u64) -> SegmentMaker {
     let mut bytes = [0; STAMP_BYTES];
     match File::open(disk.segment(segment)).and_then(|file| file.read_exact_at(&mut bytes, 0)) {
-        Ok(()) if bytes.first() == Some(&ENTRY_TAG) => Origin::EarlierRelease,
-        Ok(()) => Stamp::decode(&bytes).map_or(Origin::Unknown, Origin::Stamped),
-        Err(_) => Origin::Unknown,
+        Ok(()) if bytes.first() == Some(&ENTRY_TAG) => SegmentMaker::EarlierRelease,
+        Ok(()) => Stamp::decode(&bytes).map_or(SegmentMaker::Unknown, SegmentMaker::Stamped),
+        Err(_) => SegmentMaker::Unknown,
     }
 }
 

@@ -11,9 +11,9 @@ use redb::BackendError;
 
 use crate::address::{self, Address};
 use crate::bookkeeping::read_header;
-use crate::page::{Header, Link, Page, Table};
+use crate::page::{Header, Page, PageRef, Table};
 use crate::page_copies::Content;
-use crate::verified::{Origin, Verified};
+use crate::verified::{PageSource, Verified};
 
 /// Tables after one checkpoint. A transaction of redb, or the lock of the database, must keep their pages from being reused.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct Tree {
 /// Page with the addresses for which a search ends in it or below it.
 #[derive(Clone, Debug)]
 struct Node {
-    link: Link,
+    link: PageRef,
     addresses: Range<Address>,
 }
 
@@ -90,7 +90,7 @@ impl Tree {
                 continue;
             }
             let Some((bytes, origin)) = self.load(node.link)? else { continue };
-            if origin == Origin::Copy {
+            if origin == PageSource::Copy {
                 self.file.restore(extent.start, &bytes)?;
             }
             let children = node.children(node.page(&bytes));
@@ -110,7 +110,7 @@ impl Tree {
         Vec::from_iter(self.header.tables().map(|link| Node { link, addresses: address::ALL }))
     }
 
-    fn load(&self, link: Link) -> Result<Option<(Vec<u8>, Origin)>, BackendError> {
+    fn load(&self, link: PageRef) -> Result<Option<(Vec<u8>, PageSource)>, BackendError> {
         let Some(extent) = self.header.extent(link) else { return Ok(None) };
         let length = usize::try_from(extent.end - extent.start).map_err(|_| io::Error::from(ErrorKind::OutOfMemory))?;
         let mut bytes = vec![0; length];

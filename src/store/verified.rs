@@ -21,7 +21,7 @@ use twox_hash::XxHash3_128;
 
 use crate::bookkeeping::read_header;
 use crate::disk::Backend;
-use crate::page::{Header, Link, PAGE_BYTES, Page, Shape, Table};
+use crate::page::{Header, PAGE_BYTES, Page, PageRef, Shape, Table};
 use crate::page_copies::PageCopies;
 
 /// Number of pages whose checksums take memory together.
@@ -61,7 +61,7 @@ const FIRST_SHAPE: u8 = 2;
 
 /// Origin of a sound page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum PageSource {
     Database,
     Copy,
 }
@@ -87,11 +87,11 @@ impl Verified {
     }
 
     /// Reads a page without redb. Returns `None` if it is damaged and has no copy.
-    pub(crate) fn load(&self, link: Link, offset: u64, out: &mut [u8]) -> Result<Option<Origin>, BackendError> {
+    pub(crate) fn load(&self, link: PageRef, offset: u64, out: &mut [u8]) -> Result<Option<PageSource>, BackendError> {
         let is_sound = |bytes: &[u8]| Page { bytes, shape: link.shape }.checksum() == Some(link.checksum);
         let origin = self.read_sound(offset, out, is_sound)?;
         // After the next opening, the page's place may have another one.
-        if origin != Some(Origin::Database) && self.0.is_closed.load(Ordering::SeqCst) {
+        if origin != Some(PageSource::Database) && self.0.is_closed.load(Ordering::SeqCst) {
             return Err(io::Error::other("the database was closed during a read").into());
         }
         Ok(origin)
@@ -108,16 +108,16 @@ impl Verified {
         offset: u64,
         out: &mut [u8],
         is_sound: impl Fn(&[u8]) -> bool,
-    ) -> Result<Option<Origin>, BackendError> {
+    ) -> Result<Option<PageSource>, BackendError> {
         let read = self.0.file.read(offset, out);
         if read.is_ok() && is_sound(out) {
-            return Ok(Some(Origin::Database));
+            return Ok(Some(PageSource::Database));
         }
         // A copy also stands in for a sector that the disk cannot read.
         if let Some(copy) = self.0.copies.find(offset).filter(|copy| copy.len() == out.len() && is_sound(copy)) {
             out.copy_from_slice(&copy);
             self.0.copies.note_repair(offset);
-            return Ok(Some(Origin::Copy));
+            return Ok(Some(PageSource::Copy));
         }
         read.map(|()| None)
     }
@@ -189,7 +189,7 @@ impl Checksums {
         }
     }
 
-    fn learn(&mut self, header: &Header, links: impl IntoIterator<Item = Link>) {
+    fn learn(&mut self, header: &Header, links: impl IntoIterator<Item = PageRef>) {
         for link in links {
             let position = self.shapes.iter().position(|shape| *shape == link.shape).unwrap_or_else(|| {
                 self.shapes.push(link.shape);

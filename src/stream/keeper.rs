@@ -11,28 +11,18 @@
 //!
 //! # Map of the folder
 //!
-//! The methods of `Keeper` are in the files of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
-//! `operation`, `publish`, `gate`, `messages`, `pull`, `deliver` and `acknowledge`, in this order.
+//! The methods of `Keeper` are in the folders of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
+//! `operation`, `publishing::publish`, `gate`, `publishing::messages`, and then `pull`, `deliver` and `acknowledge` in `consuming`.
 //!
-//! | topic | files |
+//! | topic | modules |
 //! | --- | --- |
-//! | input and output | `operation`, `api`, `answers`, `headers`, `directives`, `advisory`, `confirmation`, `keys`, `removal` |
-//! | work in steps | `progress`, `job`, `aside`, `agenda`, `owner` |
-//! | state and its rows | `catalog`, `consumer`, `persist`, `cache`, `ahead`, `damage`, `resumption`, `audit` |
-//! | requests about streams and consumers | `streams`, `consumers`, `patch`, `strict` |
-//! | storing a message | `publish`, `room`, `ids`, `duplicates`, `results`, `messages`, `subjects`, `counter`, `mapping`, `republish` |
-//! | storing several | `atomic`, `fast` |
-//! | delivering it | `routes`, `pending`, `pull`, `priority`, `deliver`, `push`, `listeners`, `flow` |
-//! | finishing it | `acknowledge`, `dead`, `retention` |
-//! | sources and mirrors | `source`, `mirror`, `path`, `aging` |
-//! | reading without a consumer | `get`, `batch`, `latest`, `held_gets` |
-//! | serving sources and mirrors; the name of a site | `origin`, `domain` |
-//! | streams at every site | `definitions` |
+//! | input and output; requests about streams and consumers | `operation`, `requests` |
+//! | work in steps; state and its rows | `steps`, `state` |
+//! | storing messages | `publishing` |
+//! | delivering them; reading without a consumer | `consuming`, `reading` |
+//! | sources, mirrors and streams at every site | `copies` |
 //! | retained messages and sessions of MQTT | `retained`, `writers`, `sessions` |
-//! | streams from another server | `migration` |
-//! | searches | `walk`, `search`, `count`, `spans` |
-//! | time | `expiry`, `overdue`, `schedule`, `schedule_list`, `jumps` |
-//! | rights, limits and figures | `gate`, `reach`, `ledger`, `budget`, `usage`, `survey` |
+//! | rights, limits and figures | `gate`, `reach`, `bounds` |
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -50,122 +40,57 @@ use crate::clock::{Clock, earliest};
 use crate::key::Key;
 use crate::store::KeyRange;
 
-mod acknowledge;
-mod advisory;
-mod agenda;
-mod aging;
-mod ahead;
-mod answers;
-mod api;
-mod aside;
-mod atomic;
-mod audit;
-mod batch;
-mod budget;
-mod cache;
-mod catalog;
-mod confirmation;
-mod consumer;
-mod consumers;
-mod count;
-mod counter;
-mod damage;
-mod dead;
-mod definitions;
-mod deliver;
-mod directives;
-mod domain;
-mod duplicates;
-mod expiry;
-mod fast;
-mod flow;
+mod bounds;
+mod consuming;
+mod copies;
 mod gate;
-mod get;
-mod headers;
-mod held_gets;
-mod ids;
-mod job;
-mod jumps;
-mod keys;
-mod latest;
-mod ledger;
-mod listeners;
-mod mapping;
-mod messages;
-mod migration;
-mod mirror;
 mod operation;
-mod origin;
-mod overdue;
-mod owner;
-mod patch;
-mod path;
-mod pending;
-mod persist;
-mod priority;
-mod progress;
-mod publish;
-mod pull;
-mod push;
+mod publishing;
 mod reach;
-mod removal;
-mod republish;
-mod results;
-mod resumption;
+mod reading;
+mod requests;
 mod retained;
-mod retention;
-mod room;
-mod routes;
-mod schedule;
-mod schedule_list;
-mod search;
 mod sessions;
-mod source;
-mod spans;
-mod streams;
-mod strict;
-mod subjects;
-mod survey;
+mod state;
+mod steps;
 #[cfg(test)]
 mod tests;
-mod usage;
-mod walk;
 mod writers;
 
-use advisory::Advisories;
-use agenda::Agenda;
-use aside::Aside;
-use atomic::AtomicBatches;
-pub(crate) use audit::{AuditPace, apply_changes};
-use budget::Budget;
-use cache::Cache;
-use catalog::Catalog;
-use damage::Rebuild;
-use definitions::Definitions;
-pub use definitions::{DefinitionState, Gap};
-pub use domain::Sites;
-use fast::FastBatches;
-use flow::Flow;
+use bounds::budget::Budget;
+use bounds::ledger::Ledger;
+pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
+pub use bounds::usage::{Lost, Totals};
+use consuming::flow::Flow;
+use consuming::listeners::Listeners;
+use copies::definitions::Definitions;
+pub use copies::definitions::{DefinitionState, Gap};
+pub use copies::domain::Sites;
+use copies::source::Sources;
+pub use copies::source::{CopyReport, CopyState, CopySums};
 use gate::Gate;
 pub use glocal_core::delivery::replies::Address;
-use held_gets::HeldGets;
-use ids::Ids;
-use job::Job;
-use jumps::Rescheduling;
-use latest::Rescan;
-use ledger::Ledger;
-use listeners::Listeners;
 pub use operation::{Answer, Author, Operation, Rights, Target};
-use owner::{ConsumerId, Owner, SourceId, StreamId};
-use progress::{MissingRows, Progress, StepError, done};
-pub use removal::{Removal, RemovalKind};
-use republish::Outbox;
+use publishing::atomic::AtomicBatches;
+use publishing::fast::FastBatches;
+use publishing::ids::Ids;
+use publishing::republish::Outbox;
+use reading::held_gets::HeldGets;
+use reading::latest::Rescan;
+use requests::advisory::Advisories;
+pub use requests::removal::{Removal, RemovalKind};
 use sessions::Sessions;
 pub use sessions::{HolderReport, Receiver, SessionReport, SessionsReport};
-use source::Sources;
-pub use source::{CopyReport, CopyState, CopySums};
-pub use survey::{Backlog, Queue, QueueState, Storage, StreamReport};
-pub use usage::{Lost, Totals};
+pub(crate) use state::audit::{AuditPace, apply_changes};
+use state::cache::Cache;
+use state::catalog::Catalog;
+use state::damage::Rebuild;
+use state::jumps::Rescheduling;
+use steps::agenda::Agenda;
+use steps::aside::Aside;
+use steps::job::Job;
+use steps::owner::{ConsumerId, Owner, SourceId, StreamId};
+use steps::progress::{MissingRows, Progress, StepError, done};
 use writers::Writers;
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
@@ -268,7 +193,7 @@ pub(crate) struct Keeper {
     rescheduling: Rescheduling,
     /// Monotonic time of the current step.
     now: Time,
-    opening: Option<Box<persist::Opening>>,
+    opening: Option<Box<state::persist::Opening>>,
     /// Progress of the operation that has begun and is not complete.
     job: Option<Box<Job>>,
     aside: Aside,

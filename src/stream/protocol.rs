@@ -13,7 +13,7 @@
 //! # Requests and batches
 //!
 //! The copy sends a [`Request`] to `$JS.<site>.API.GLOCAL.COPY.<stream>`. Each request is complete, so the origin may forget
-//! everything but its rows at any time. The origin answers with a *run* of [`Batch`]es, each with the `number` of the request.
+//! everything but its rows at any time. The origin answers with a *run* of [`CopyBatch`]es, each with the `number` of the request.
 //!
 //! | event at the copy | its reaction |
 //! | --- | --- |
@@ -58,7 +58,7 @@
 //!
 //! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin has deleted
 //! before it could send them. The copy adds it up in the commit of the batch, so each such message counts once. If the origin has lost
-//! its count, it may not know if deleted messages have matched. The *outlook*, a trailer of the batch, has their number. The count
+//! its count, it may not know if deleted messages have matched. The *origin's state*, a trailer of the batch, has their number. The count
 //! begins with the first request, or at a start sequence. A source gets no schedules, only the messages that they publish.
 //!
 //! # Restarts
@@ -70,10 +70,10 @@
 //! asks without a position and with a new number. A restored copy needs no restart. It names its old position, and the messages
 //! that the origin has deleted since are `missed`.
 //!
-//! A position has room for few lives. The origin remembers many more, and the copy learns them from the *outlook* of a batch. If a
+//! A position has room for few lives. The origin remembers many more, and the copy learns them from the *origin's state* of a batch. If a
 //! restored origin knows no life of the position, the copy puts a common one into it, and asks again.
 //!
-//! A restore can also lose only messages that the copy has heard of, but has not got. That is no restart. The outlook says how many
+//! A restore can also lose only messages that the copy has heard of, but has not got. That is no restart. The origin's state says how many
 //! are left of those that the copy can know, and the copy counts the rest of its lag as missed.
 //!
 //! # Deletions
@@ -103,7 +103,7 @@ use crate::codec::{Read, Write};
 mod batch;
 mod definition;
 mod migration;
-mod outlook;
+mod origin_state;
 mod packed;
 mod parts;
 mod position;
@@ -111,10 +111,10 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, Message, Restart};
+pub use batch::{CopyBatch, Message, Restart};
 pub(crate) use definition::{Definition, Verdict};
 pub use migration::MigrationBatch;
-pub(crate) use outlook::Outlook;
+pub(crate) use origin_state::OriginState;
 pub use packed::Packed;
 pub(crate) use packed::Packer;
 pub(crate) use parts::refusal;

@@ -324,7 +324,7 @@ pub(crate) struct Open {
     /// Number of the latest delivery. An earlier one can at most finish the message, and only if the consumer is not fenced.
     pub(crate) delivery: u64,
     /// Hash of the subject, if the consumer delivers each subject in order. Otherwise 0.
-    pub(crate) lane: u32,
+    pub(crate) order: u32,
     pub(crate) phase: Phase,
 }
 
@@ -366,7 +366,7 @@ pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, c
         // A repeated delivery has a higher number than the next message, so the difference can be negative.
         let step = open.delivery.wrapping_sub(number).cast_signed();
         out.number(seq - last).number(u64::from(open.deliveries) << 3 | phase);
-        out.number(zigzag(step)).number(open.lane.into());
+        out.number(zigzag(step)).number(open.order.into());
         if let Phase::Delayed(time) = open.phase {
             out.number(clock.ns_at(time));
         }
@@ -386,7 +386,7 @@ pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Ti
         seq = seq.checked_add(read.number()?)?;
         let head = read.number()?;
         let step = read.number()?;
-        let lane = read.small()?;
+        let order = read.small()?;
         let deliveries = u32::try_from(head >> 3).ok()?;
         delivery = delivery.wrapping_add_signed(unzigzag(step));
         let phase = match head & 7 {
@@ -397,7 +397,7 @@ pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Ti
             4 => Phase::Dead,
             _ => return None,
         };
-        open.push((seq, Open { deliveries, delivery, lane, phase }));
+        open.push((seq, Open { deliveries, delivery, order, phase }));
     }
     Some(open)
 }
@@ -561,10 +561,10 @@ mod tests {
             Just(Phase::Leased(Time::from_millis(30))),
             (10..100_u64).prop_map(|at| Phase::Delayed(Time::from_millis(at))),
         ];
-        (0..9_u32, any::<u64>(), any::<u32>(), phase).prop_map(|(deliveries, delivery, lane, phase)| Open {
+        (0..9_u32, any::<u64>(), any::<u32>(), phase).prop_map(|(deliveries, delivery, order, phase)| Open {
             deliveries,
             delivery,
-            lane,
+            order,
             phase,
         })
     }

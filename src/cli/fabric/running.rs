@@ -141,9 +141,7 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
     match add {
         Add::Tenant(args) => add_tenant(&args),
         Add::Site(args) => site::add(&args),
-        Add::Broker { name, broker, common } => {
-            crate::token::add_broker(&name, &broker, &common.change, common.json)
-        }
+        Add::Broker { name, broker, common } => crate::token::add_broker(&name, &broker, &common.change, common.json),
         Add::Edge { dial, accept, tenants, metered, common } => {
             let control = common.change.control()?;
             control.installation.as_owner(|| {

@@ -26,7 +26,10 @@ fn the_index_equals_the_help() {
         std::fs::write(&file, index()).unwrap();
     }
     let document = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(document == index(), "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-cli reference");
+    assert!(
+        document == index(),
+        "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-cli reference"
+    );
 }
 
 /// `run/manual.sh` names a file for the page in `COMMANDS_PAGE`.

@@ -38,7 +38,7 @@ pub(crate) struct Keys {
 
 /// The token from which a client's files came, and the brokers that the controller has named.
 #[derive(Serialize, Deserialize)]
-struct Origin {
+struct JoinedWith {
     token: String,
     #[serde(flatten)]
     brokers: Brokers,
@@ -157,7 +157,7 @@ impl Keys {
         let password = way.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
         let ProxyKeys { proxy, no_proxy, .. } =
             way.proxy.as_ref().map(|proxy| ProxyKeys::of(proxy, None)).unwrap_or_default();
-        let origin = Origin { token: token.to_owned(), brokers: way.brokers.clone(), proxy, no_proxy };
+        let origin = JoinedWith { token: token.to_owned(), brokers: way.brokers.clone(), proxy, no_proxy };
         self.as_owner(|| {
             if let Some(password) = &password {
                 keep_password(&self.unfinished(token), password)?;
@@ -178,7 +178,7 @@ impl Keys {
         }
         self.as_owner(|| {
             self.contexts.save(name, &Saved { server: urls(&brokers.servers), ..saved })?;
-            write(&dir.join(ORIGIN), &serde_json::to_vec(&Origin { brokers, ..known })?)?;
+            write(&dir.join(ORIGIN), &serde_json::to_vec(&JoinedWith { brokers, ..known })?)?;
             Ok(true)
         })
     }
@@ -224,7 +224,13 @@ impl Keys {
         owner::as_owner(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir), work)
     }
 
-    fn store_as_owner(&self, origin: Origin, name: Option<&str>, root: &str, chain: &Chain) -> anyhow::Result<Stored> {
+    fn store_as_owner(
+        &self,
+        origin: JoinedWith,
+        name: Option<&str>,
+        root: &str,
+        chain: &Chain,
+    ) -> anyhow::Result<Stored> {
         let unfinished = self.unfinished(&origin.token);
         write(&unfinished.join(ROOT), root.as_bytes())?;
         write(&unfinished.join(CERTIFICATE), chain.to_pem().as_bytes())?;
@@ -288,9 +294,9 @@ impl Keys {
         contexts.find(|context| has_these_files(context))
     }
 
-    fn stored(&self, name: String, origin: Origin) -> anyhow::Result<Stored> {
+    fn stored(&self, name: String, origin: JoinedWith) -> anyhow::Result<Stored> {
         let dir = self.dir.join(&name);
-        let Origin { brokers, proxy, no_proxy, .. } = origin;
+        let JoinedWith { brokers, proxy, no_proxy, .. } = origin;
         let proxy_password_file = Some(dir.join(PASSWORD_FILE)).filter(|file| proxy.is_some() && file.exists());
         Ok(Stored {
             name,
@@ -332,7 +338,7 @@ pub(super) fn urls(addresses: &[String]) -> Vec<String> {
     addresses.iter().map(|address| format!("tls://{address}")).collect()
 }
 
-fn origin(dir: &Path) -> Option<Origin> {
+fn origin(dir: &Path) -> Option<JoinedWith> {
     serde_json::from_slice(&std::fs::read(dir.join(ORIGIN)).ok()?).ok()
 }
 

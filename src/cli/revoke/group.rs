@@ -158,12 +158,7 @@ pub(super) fn run(choice: Choice<'_>, is_confirmed: bool, common: &Common) -> an
 }
 
 /// Revokes all certificates that these clients have so far, and waits for the brokers.
-pub(crate) fn revoke(
-    actor: &Actor,
-    tenant: &TenantId,
-    places: &[NodeId],
-    wait: WaitArgs,
-) -> anyhow::Result<Revoked> {
+pub(crate) fn revoke(actor: &Actor, tenant: &TenantId, places: &[NodeId], wait: WaitArgs) -> anyhow::Result<Revoked> {
     match actor {
         Actor::Operator(control) => control.installation.as_owner(|| {
             let turn = control.turn()?;

@@ -18,12 +18,12 @@ const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Nego
 const READ_BYTES: usize = 4096;
 
 /// A request, which may contain the password.
-pub(super) struct Head {
+pub(super) struct ConnectRequest {
     text: String,
     pub(super) password: Option<String>,
 }
 
-pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<Head, DialError> {
+pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<ConnectRequest, DialError> {
     // A line break in the host would begin a field of its own.
     if check_host(host).is_err() {
         let host = host.escape_debug().to_string();
@@ -38,13 +38,13 @@ pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<Head, Dial
         env!("CARGO_PKG_VERSION"),
         authorization.unwrap_or_default()
     );
-    Ok(Head { text, password })
+    Ok(ConnectRequest { text, password })
 }
 
 /// Sends the request, and reads exactly the head of the answer. The bytes behind it belong to the server.
 pub(super) async fn exchange(
     stream: &mut TcpStream,
-    head: &Head,
+    head: &ConnectRequest,
     proxy: &Proxy,
     target: &str,
 ) -> Result<(), DialError> {
@@ -133,7 +133,7 @@ impl Answer {
         }
     }
 
-    fn verdict(self, head: &Head, proxy: String, target: String) -> Result<(), DialError> {
+    fn verdict(self, head: &ConnectRequest, proxy: String, target: String) -> Result<(), DialError> {
         let Self { status, schemes, .. } = self;
         Err(match status {
             200..300 => return Ok(()),

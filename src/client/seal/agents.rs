@@ -101,7 +101,7 @@ impl Recipient {
 
 /// The way on which a message has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum Arrival {
     Live,
     Stored,
 }
@@ -152,14 +152,14 @@ impl Senders {
         own: &TenantId,
         chain: &[CertificateDer<'_>],
         time: UnixTime,
-        origin: Origin,
+        origin: Arrival,
     ) -> Result<Agent, OpenError> {
         let claimed = Agent::of(chain.first().ok_or(OpenError::Damaged)?).map_err(OpenError::Sender)?;
         // The names come from the file. Nobody has verified those in the envelope.
         if let Some(pinned) = self.pinned.iter().find(|pinned| pinned.key == claimed.key) {
             return Ok(pinned.clone());
         }
-        let authorities = self.of_stored.as_ref().filter(|_| origin == Origin::Stored).or(self.authorities.as_ref());
+        let authorities = self.of_stored.as_ref().filter(|_| origin == Arrival::Stored).or(self.authorities.as_ref());
         let authorities = authorities.ok_or(OpenError::Sender("its key is not an accepted one"))?;
         glocal_pki::verify(authorities, chain, Usage::Client, time).map_err(|reason| {
             OpenError::Sender(match reason {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use glocal_core::limits::{
     USAGE_RECORD_BYTES_MAX, USAGE_SAMPLE_MS, USAGE_UPLOAD_BYTES_PER_SECOND, USAGE_UPLOAD_RECORDS_MAX,
 };
-use glocal_core::usage::{Day, Ending, Head};
+use glocal_core::usage::{Day, Ending, Heading};
 use glocal_enroll::{Controller, EnrollError, api};
 use glocal_node::context::Context;
 use glocal_node::usage::Shelf;
@@ -23,7 +23,7 @@ struct Sent {
     /// Names of its finished records; `None` if it must be asked.
     finished: Option<BTreeSet<String>>,
     /// The open record, and the time before which a change of it is not sent.
-    open: Option<(Head, Instant)>,
+    open: Option<(Heading, Instant)>,
 }
 
 /// Records for one call.
@@ -31,7 +31,7 @@ struct Sent {
 struct Upload {
     text: String,
     finished: Vec<String>,
-    open: Option<Head>,
+    open: Option<Heading>,
 }
 
 /// Sends records for ever.
@@ -94,14 +94,14 @@ async fn send(context: &Context, sent: &mut Sent, is_metered: bool) -> Result<()
     // Another number means that the controller was restored.
     let held = serde_json::from_slice::<usize>(&answer).ok();
     sent.finished = (held == Some(known.len())).then_some(known);
-    sent.open = upload.open.map(|head| (head, Instant::now() + pause)).or(open);
+    sent.open = upload.open.map(|heading| (heading, Instant::now() + pause)).or(open);
     Ok(())
 }
 
 fn collect(
     shelf: &Shelf,
     lacking: Vec<String>,
-    sent: Option<(Head, Instant)>,
+    sent: Option<(Heading, Instant)>,
     is_metered: bool,
 ) -> std::io::Result<Upload> {
     let mut upload = Upload::default();
@@ -123,10 +123,10 @@ fn collect(
     if upload.text.is_empty() && !may_repeat {
         return Ok(upload);
     }
-    let current = shelf.current()?.and_then(Result::ok).filter(|record| record.head.ending == Ending::Open);
-    if let Some(record) = current.filter(|record| sent.is_none_or(|(head, _)| head != record.head)) {
+    let current = shelf.current()?.and_then(Result::ok).filter(|record| record.heading.ending == Ending::Open);
+    if let Some(record) = current.filter(|record| sent.is_none_or(|(heading, _)| heading != record.heading)) {
         upload.text += &record.text();
-        upload.open = Some(record.head);
+        upload.open = Some(record.heading);
     }
     Ok(upload)
 }

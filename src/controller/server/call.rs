@@ -26,7 +26,7 @@ use crate::issuer::Refusal;
 pub(super) type Response = hyper::Response<Full<Bytes>>;
 
 /// The other end of a connection.
-pub(super) struct Peer {
+pub(super) struct Caller {
     pub(super) remote: SocketAddr,
     /// Presented certificates, **not verified**. The peer has the key of the first one.
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -41,7 +41,7 @@ pub(super) struct Peer {
 /// A request.
 pub(super) struct Call {
     pub(super) controller: Arc<Controller>,
-    pub(super) peer: Arc<Peer>,
+    pub(super) peer: Arc<Caller>,
     pub(super) request: Request<Incoming>,
 }
 

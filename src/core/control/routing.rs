@@ -10,7 +10,7 @@ use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
 use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::{Edge, EdgeKey};
-use crate::mesh::routes::{Behind, BrokerIndex, Link, PlannedEdge, Routes, behind, compute};
+use crate::mesh::routes::{Behind, BrokerIndex, PlannedEdge, RouteEdge, Routes, behind, compute};
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
@@ -199,7 +199,7 @@ fn links(
     excluded: &BTreeSet<Label>,
     own: &BTreeSet<EdgeKey>,
     cost: impl Fn(Option<u32>, Option<EdgeKey>) -> Option<u32>,
-) -> Vec<Link> {
+) -> Vec<RouteEdge> {
     let handles: BTreeMap<&Label, &Arc<Edge>> =
         own.iter().filter_map(|key| mesh.edges.get(key)).map(|state| (state.edge.name(), &state.edge)).collect();
     let usable = mesh.topology.edges().filter(|(name, ..)| allowed.contains(*name) && !excluded.contains(*name));
@@ -207,7 +207,7 @@ fn links(
         let is_own = a == mesh.topology.own() || b == mesh.topology.own();
         let own = handles.get(name).map(|edge| Arc::clone(edge));
         let cost = cost(announced, own.as_ref().map(|edge| edge.key()))?;
-        (!is_own || own.is_some()).then_some(Link { a, b, cost, own })
+        (!is_own || own.is_some()).then_some(RouteEdge { a, b, cost, own })
     };
     usable.filter_map(link).collect()
 }

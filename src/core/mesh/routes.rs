@@ -280,7 +280,7 @@ impl Routes {
 
 /// Edge of the fabric for the computation of routes.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub struct RouteEdge {
     /// One end.
     pub a: BrokerIndex,
     /// The other end.
@@ -292,10 +292,10 @@ pub struct Link {
 }
 
 /// Edges at each broker.
-struct Adjacency<'l>(Vec<Vec<(BrokerIndex, &'l Link)>>);
+struct Adjacency<'l>(Vec<Vec<(BrokerIndex, &'l RouteEdge)>>);
 
 impl<'l> Adjacency<'l> {
-    fn new(brokers: usize, links: &'l [Link]) -> Self {
+    fn new(brokers: usize, links: &'l [RouteEdge]) -> Self {
         let mut neighbours = vec![Vec::new(); brokers];
         for link in links {
             for (from, to) in [(link.a, link.b), (link.b, link.a)] {
@@ -307,7 +307,7 @@ impl<'l> Adjacency<'l> {
         Self(neighbours)
     }
 
-    fn of(&self, broker: BrokerIndex) -> &[(BrokerIndex, &'l Link)] {
+    fn of(&self, broker: BrokerIndex) -> &[(BrokerIndex, &'l RouteEdge)] {
         self.0.get(broker.0 as usize).map_or(&[], Vec::as_slice)
     }
 }
@@ -331,7 +331,7 @@ struct Path {
 /// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question. Among paths
 /// of equal cost, the one whose first edge has the lesser name wins.
 #[must_use]
-pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<Hop>> {
+pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Vec<Option<Hop>> {
     let adjacency = Adjacency::new(brokers, links);
     let mut exits = Vec::new();
     for (to, link) in adjacency.of(own) {
@@ -365,7 +365,7 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[Link]) -> Vec<Option<H
 
 /// Computes the possible origins of the messages that arrive over each of this node's edges, if they may use `links`.
 #[must_use]
-pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
+pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Behind {
     let adjacency = Adjacency::new(brokers, links);
     let mut behind = Behind::default();
     for (peer, link) in adjacency.of(own) {
@@ -378,12 +378,12 @@ pub fn behind(brokers: usize, own: BrokerIndex, links: &[Link]) -> Behind {
 }
 
 /// Returns true if `links` have a path between two brokers.
-pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[Link]) -> bool {
+pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[RouteEdge]) -> bool {
     reach(from, None, &Adjacency::new(brokers, links)).get(to.0 as usize) == Some(&true)
 }
 
 /// Returns the brokers that `links` join with `from`, including itself.
-pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[Link]) -> BTreeSet<BrokerIndex> {
+pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[RouteEdge]) -> BTreeSet<BrokerIndex> {
     let seen = reach(from, None, &Adjacency::new(brokers, links));
     (0..).map(BrokerIndex).zip(seen).filter_map(|(broker, is_seen)| is_seen.then_some(broker)).collect()
 }

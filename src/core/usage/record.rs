@@ -40,7 +40,7 @@ const ENDINGS: [(Ending, &str); 5] = [
 
 /// All of a record but its rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Head {
+pub struct Heading {
     /// Its day.
     pub day: Day,
     /// Random number.
@@ -53,7 +53,7 @@ pub struct Head {
     pub ending: Ending,
 }
 
-impl Head {
+impl Heading {
     /// Returns its name among the records of a broker.
     #[must_use]
     pub fn name(&self) -> String {
@@ -140,8 +140,8 @@ pub(super) fn body(text: &str) -> Result<&str, RecordError> {
 }
 
 /// Returns the head in a line, if it is one.
-pub(super) fn head_in(line: &str) -> Option<Head> {
-    Head::parse(line.strip_prefix("= ")?)
+pub(super) fn heading_in(line: &str) -> Option<Heading> {
+    Heading::parse(line.strip_prefix("= ")?)
 }
 
 /// Splits the texts of several records.
@@ -159,7 +159,7 @@ type Key = (String, i64);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     /// Its head.
-    pub head: Head,
+    pub heading: Heading,
     rows: BTreeMap<Key, Row>,
     /// Rows that have changed since the last text.
     changed: BTreeSet<Key>,
@@ -169,7 +169,7 @@ impl Record {
     /// Begins a record.
     #[must_use]
     pub fn new(day: Day, id: u32) -> Self {
-        Self { head: Head { day, id, ..Head::default() }, ..Self::default() }
+        Self { heading: Heading { day, id, ..Heading::default() }, ..Self::default() }
     }
 
     /// Reads a text up to its last whole change. A crash can leave anything behind that.
@@ -177,10 +177,10 @@ impl Record {
     /// # Errors
     /// [`RecordError`].
     pub fn parse(text: &str) -> Result<Self, RecordError> {
-        let (mut head, mut rows, mut unconfirmed) = (None, BTreeMap::new(), Vec::new());
+        let (mut heading, mut rows, mut unconfirmed) = (None, BTreeMap::new(), Vec::new());
         for line in body(text)?.split_inclusive('\n').map_while(|line| line.strip_suffix('\n')) {
-            if let Some(found) = head_in(line) {
-                head = Some(found);
+            if let Some(found) = heading_in(line) {
+                heading = Some(found);
                 rows.extend(unconfirmed.drain(..));
                 continue;
             }
@@ -189,7 +189,7 @@ impl Record {
             let row = Row { counts, stored: stored.map(owned), edges: edges.into_iter().map(owned).collect() };
             unconfirmed.push(((tenant.to_owned(), since), row));
         }
-        Ok(Self { head: head.ok_or(RecordError::Damaged)?, rows, changed: BTreeSet::new() })
+        Ok(Self { heading: heading.ok_or(RecordError::Damaged)?, rows, changed: BTreeSet::new() })
     }
 
     /// Adds a sample of one tenant.
@@ -215,40 +215,40 @@ impl Record {
         if self.changed.is_empty() {
             return None;
         }
-        self.head.revision += 1;
+        self.heading.revision += 1;
         let changed = std::mem::take(&mut self.changed);
-        Some(lines(changed.iter().filter_map(|key| self.rows.get_key_value(key))) + &self.head.line())
+        Some(lines(changed.iter().filter_map(|key| self.rows.get_key_value(key))) + &self.heading.line())
     }
 
     /// Returns the whole text, with one line for each tenant.
     #[must_use]
     pub fn text(&self) -> String {
-        format!("{MAGIC}{VERSION}\n{}{}", lines(self.rows.iter()), self.head.line())
+        format!("{MAGIC}{VERSION}\n{}{}", lines(self.rows.iter()), self.heading.line())
     }
 
     /// Returns the records for the days between this one and `next`, on which the broker has not counted. Stored bytes carry over.
     pub fn fill_pause(&self, next: Day, mut random: impl FnMut() -> u32) -> Vec<Self> {
-        if next.0 - self.head.day.0 > USAGE_PAUSE_DAYS_MAX {
+        if next.0 - self.heading.day.0 > USAGE_PAUSE_DAYS_MAX {
             return Vec::new();
         }
-        let ending = if self.head.ending == Ending::Killed { Ending::Unknown } else { Ending::Stopped };
+        let ending = if self.heading.ending == Ending::Killed { Ending::Unknown } else { Ending::Stopped };
         let stored =
             |(key, row): (&Key, &Row)| Some((key.clone(), Row { stored: Some(row.stored.clone()?), ..Row::default() }));
         let of_day = |day| Self {
-            head: Head { day, id: random(), ending, ..Head::default() },
+            heading: Heading { day, id: random(), ending, ..Heading::default() },
             rows: self.rows.iter().filter_map(stored).collect(),
             changed: BTreeSet::new(),
         };
-        Day(self.head.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
+        Day(self.heading.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
     }
 
     /// Returns the better of two versions of a record. The one that a restored broker has ended may lack counts that the other has.
     #[must_use]
     pub fn merged(self, other: Self) -> Self {
-        let rank = |one: &Self| (one.head.revision, !matches!(one.head.ending, Ending::Open | Ending::Killed));
+        let rank = |one: &Self| (one.heading.revision, !matches!(one.heading.ending, Ending::Open | Ending::Killed));
         let (mut better, worse) = if rank(&other) > rank(&self) { (other, self) } else { (self, other) };
-        if better.head.ending == Ending::Open && worse.head.ending != Ending::Open {
-            better.head.ending = Ending::Killed;
+        if better.heading.ending == Ending::Open && worse.heading.ending != Ending::Open {
+            better.heading.ending = Ending::Killed;
         }
         better
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use hashbrown::HashMap;
 
-use super::record::{Line, body, head_in};
-use super::{Counts, Day, Ending, Head};
+use super::record::{Line, body, heading_in};
+use super::{Counts, Day, Ending, Heading};
 use crate::time::UnixTime;
 
 /// Division of a tenant's usage into rows.
@@ -85,7 +85,7 @@ pub struct Summary {
     day: Day,
     /// Size of each store on that day, by its sum and its name. Both brokers of a cell may report the same store.
     stores: HashMap<(usize, usize), u64>,
-    heads: BTreeMap<String, BTreeMap<Day, Vec<Head>>>,
+    headings: BTreeMap<String, BTreeMap<Day, Vec<Heading>>>,
 }
 
 impl Summary {
@@ -107,18 +107,18 @@ impl Summary {
             By::Tenant | By::Edge => String::new(),
         };
         let part = (self.names.number(&part), part.as_str());
-        let (mut head, mut is_whole, mut is_shown) = (None, true, false);
+        let (mut heading, mut is_whole, mut is_shown) = (None, true, false);
         for line in body(text).unwrap_or_default().lines() {
-            if let Some(found) = head_in(line) {
-                head = Some(found);
+            if let Some(found) = heading_in(line) {
+                heading = Some(found);
             } else if self.only.as_ref().is_none_or(|only| line.split(' ').next() == Some(only)) {
                 let line = Line::parse(line);
                 is_whole &= line.is_some();
                 is_shown |= line.is_some_and(|line| self.add_line(&line, part));
             }
         }
-        let head = head.filter(|_| is_whole).unwrap_or(Head { ending: Ending::Killed, ..Head::default() });
-        self.heads.entry(broker.to_owned()).or_default().entry(day).or_default().push(head);
+        let heading = heading.filter(|_| is_whole).unwrap_or(Heading { ending: Ending::Killed, ..Heading::default() });
+        self.headings.entry(broker.to_owned()).or_default().entry(day).or_default().push(heading);
         is_shown
     }
 
@@ -170,8 +170,8 @@ impl Summary {
     pub fn gaps(&self, broker: &str, days: impl Iterator<Item = Day>, latest: Option<Day>, today: Day) -> Vec<Gap> {
         let mut gaps: Vec<Gap> = Vec::new();
         for day in days {
-            let heads = self.heads.get(broker).and_then(|days| days.get(&day)).map_or(&[][..], Vec::as_slice);
-            let Some(kind) = judge(heads, day >= today, latest > Some(day)) else { continue };
+            let headings = self.headings.get(broker).and_then(|days| days.get(&day)).map_or(&[][..], Vec::as_slice);
+            let Some(kind) = judge(headings, day >= today, latest > Some(day)) else { continue };
             match gaps.last_mut().filter(|last| last.kind == kind && last.to.0 + 1 == day.0) {
                 Some(last) => last.to = day,
                 None => gaps.push(Gap { broker: broker.to_owned(), kind, from: day, to: day }),
@@ -194,14 +194,14 @@ const fn grow(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
-fn judge(heads: &[Head], is_today: bool, has_later: bool) -> Option<GapKind> {
-    let count = |ending| heads.iter().filter(|head| head.ending == ending).count();
+fn judge(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKind> {
+    let count = |ending| headings.iter().filter(|heading| heading.ending == ending).count();
     // A restored broker does not know the days that it has run through, but the controller may have their records.
     let is_unknown = count(Ending::Unknown) > 0 && count(Ending::Midnight) == 0;
     let open = count(Ending::Open);
     let is_abandoned = open > 1 || (open == 1 && has_later && !is_today);
-    if is_unknown || is_abandoned || count(Ending::Killed) > 0 || heads.iter().any(|head| head.follows_loss) {
+    if is_unknown || is_abandoned || count(Ending::Killed) > 0 || headings.iter().any(|heading| heading.follows_loss) {
         return Some(GapKind::Marked);
     }
-    (heads.is_empty() || (open == 1 && !is_today)).then_some(GapKind::Missing)
+    (headings.is_empty() || (open == 1 && !is_today)).then_some(GapKind::Missing)
 }

@@ -12,14 +12,14 @@ fn record(day: i64, messages: u64, stored: u64, ending: Ending) -> Record {
     let mut record = Record::new(Day(day), 7);
     record.add("acme", 0, sample(messages, stored));
     record.take_changes();
-    record.head.ending = ending;
+    record.heading.ending = ending;
     record
 }
 
 fn summary_of(by: By, records: &[(&str, &Record)]) -> Summary {
     let mut summary = Summary::new(by, None, BTreeMap::new());
     for (broker, record) in records {
-        summary.add(broker, record.head.day, &record.text());
+        summary.add(broker, record.heading.day, &record.text());
     }
     summary
 }
@@ -69,9 +69,9 @@ fn a_restored_record_never_lowers_the_figures() {
         let mut later = backup.clone();
         later.add("acme", 0, sample(1, 0));
         later.take_changes();
-        later.head.ending = ending;
+        later.heading.ending = ending;
         for result in [later.clone().merged(backup.clone()), backup.clone().merged(later.clone())] {
-            assert_eq!(result.head.ending, merged);
+            assert_eq!(result.heading.ending, merged);
             assert_eq!(summary_of(By::Tenant, &[("a", &result)]).finish()[0].counts[0], 6);
         }
     }

@@ -16,7 +16,7 @@ use glocal_core::time::Time;
 
 /// State of a peer, by the time since its last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peer {
+pub enum Pulse {
     /// It answers.
     Heard,
     /// Routes should avoid it, but the link may only have stalled.
@@ -84,7 +84,7 @@ impl Liveness {
     }
 
     /// Returns the state of the peer. `received` is the total number of frames received from it.
-    pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Peer {
+    pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Pulse {
         let passed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
         let is_heard = received != self.received;
@@ -98,11 +98,11 @@ impl Liveness {
         let exceeds =
             |millis: u64, round_trips| silent_micros >= rtt_micros.saturating_mul(round_trips).max(millis * 1000);
         if exceeds(DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
-            Peer::Dead
+            Pulse::Dead
         } else if exceeds(SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
-            Peer::Silent
+            Pulse::Silent
         } else {
-            Peer::Heard
+            Pulse::Heard
         }
     }
 }
@@ -252,7 +252,7 @@ mod tests {
         let mut times = (100..60_000).step_by(100);
         let mut until =
             |state| times.find(|ms| liveness.check(received, rtt_micros, checked.plus_millis(*ms)) == state);
-        [until(Peer::Silent).unwrap(), until(Peer::Dead).unwrap()]
+        [until(Pulse::Silent).unwrap(), until(Pulse::Dead).unwrap()]
     }
 
     #[test]
@@ -260,8 +260,8 @@ mod tests {
         let mut liveness = Liveness::new(7, Time(0));
         assert_eq!(silent_and_dead_after(liveness, 0), [1_000, 5_000]);
         let states = [250, 500, 750, 1_000].map(|ms| liveness.check(7, 0, Time::from_millis(ms)));
-        assert_eq!(states, [Peer::Heard, Peer::Heard, Peer::Heard, Peer::Silent]);
-        assert_eq!(liveness.check(8, 0, Time::from_millis(1_100)), Peer::Heard, "it has sent something");
+        assert_eq!(states, [Pulse::Heard, Pulse::Heard, Pulse::Heard, Pulse::Silent]);
+        assert_eq!(liveness.check(8, 0, Time::from_millis(1_100)), Pulse::Heard, "it has sent something");
         assert_eq!(silent_and_dead_after(liveness, 250_000), [1_000, 5_000]);
         assert_eq!(silent_and_dead_after(liveness, 600_000), [2_400, 6_000]);
     }
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn time_in_which_this_process_stood_still_does_not_kill_the_peer() {
         let mut liveness = Liveness::new(1, Time(0));
-        assert_eq!(liveness.check(1, 0, Time::from_millis(30_000)), Peer::Heard, "what has come is not read yet");
+        assert_eq!(liveness.check(1, 0, Time::from_millis(30_000)), Pulse::Heard, "what has come is not read yet");
         assert_eq!(silent_and_dead_after(liveness, 0), [800, 4_800], "the pause counts as 250 ms");
     }
 
@@ -330,7 +330,7 @@ mod tests {
         let mut idle = |sent, received, from: u64| {
             (from..from + 20_000).step_by(100).all(|ms| {
                 liveness.note_sent(sent);
-                liveness.check(received, 0, Time::from_millis(ms)) == Peer::Heard
+                liveness.check(received, 0, Time::from_millis(ms)) == Pulse::Heard
             })
         };
         assert!(idle(3, 7, 0));

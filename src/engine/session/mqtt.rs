@@ -11,7 +11,7 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `state`, `peer`, `end` | state of a session; options of `CONNECT`; reasons for an end |
+//! | `state`, `terms`, `end` | state of a session; options of `CONNECT`; reasons for an end |
 //! | `connect`, `takeover` | `CONNECT`, and the takeover at this and at other brokers |
 //! | `input`, `subscribe` | the other packets |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
@@ -53,7 +53,6 @@ mod outbox;
 mod output;
 mod overlap;
 mod parked;
-mod peer;
 mod publish;
 mod reading;
 mod register;
@@ -63,6 +62,7 @@ mod state;
 mod store;
 mod subscribe;
 mod takeover;
+mod terms;
 mod verdict;
 mod will;
 
@@ -70,8 +70,8 @@ pub use end::{DisconnectKind, MqttEnd, Refusal};
 pub use parked::ParkedSessions;
 
 use parked::ParkedState;
-use peer::Peer;
 use state::{Phase, State};
+use terms::Terms;
 
 /// One MQTT connection, and its session for as long as no other connection has it.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ pub struct MqttSession {
     /// Source of the client id for a client without one.
     random: u64,
     /// The client, as far as its `CONNECT` was read.
-    peer: Peer,
+    terms: Terms,
     handle: Option<Arc<SessionHandle>>,
     /// The session while it has this connection, and again when it has ended.
     state: Option<Box<State>>,
@@ -105,7 +105,7 @@ impl MqttSession {
         Self {
             identity: Identity::new(shared, principal, remote),
             random,
-            peer: Peer::unknown(Version::V3),
+            terms: Terms::unknown(Version::V3),
             handle: None,
             state: None,
             parked_state,
@@ -118,7 +118,7 @@ impl MqttSession {
     /// Reads the version from the first bytes of a client that is refused, so that the refusal has its form.
     pub fn learn_level(&mut self, first_bytes: &[u8]) {
         if let Some(version) = version_of(first_bytes) {
-            self.peer.version = version;
+            self.terms.version = version;
         }
     }
 
@@ -129,7 +129,7 @@ impl MqttSession {
 
     /// Returns the time without a packet after which the client is given up, in milliseconds; `None` if it wants no limit.
     pub fn silence_ms(&self) -> Option<u64> {
-        (self.peer.keep_alive > 0).then(|| u64::from(self.peer.keep_alive) * 1_500)
+        (self.terms.keep_alive > 0).then(|| u64::from(self.terms.keep_alive) * 1_500)
     }
 
     /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_room` is true if the
@@ -195,11 +195,11 @@ impl MqttSession {
 
     /// Appends the last packet of a connection.
     fn write_last(&self, code: Code, text: &str, out: &mut BytesMut) {
-        let reason = self.peer.reason(text, 0);
+        let reason = self.terms.reason(text, 0);
         if self.is_connected() {
-            encode::disconnect(out, self.peer.version, end::for_disconnect(code), reason.bytes());
+            encode::disconnect(out, self.terms.version, end::for_disconnect(code), reason.bytes());
         } else {
-            encode::connack(out, self.peer.version, false, end::for_connack(code), reason.bytes());
+            encode::connack(out, self.terms.version, false, end::for_connack(code), reason.bytes());
         }
     }
 }

@@ -40,7 +40,7 @@ use crate::shared::home_queues::token;
 mod listeners;
 mod stores;
 
-use stores::Link;
+use stores::StoreContact;
 
 /// Message for the home that the broker sends in a session's name.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,7 +64,7 @@ pub(crate) struct Puller {
     sender: Arc<Sender>,
     pulls: Arc<Mutex<SessionPulls>>,
     /// Stores at which the session has pulled or listened. `None` is the home.
-    stores: BTreeMap<Option<SiteName>, Link>,
+    stores: BTreeMap<Option<SiteName>, StoreContact>,
     /// Number of the newest connection to any of them.
     era: u64,
     /// Last inbox that the running review has visited.
@@ -165,7 +165,7 @@ impl Puller {
         if !self.is_subscribed(inbox, batch) {
             return self.end(inbox, expected, now, batch);
         }
-        let era = self.stores.get(&expected.site).and_then(Link::era_in_reach);
+        let era = self.stores.get(&expected.site).and_then(StoreContact::era_in_reach);
         let is_lost = era.is_some() && expected.era != era;
         let is_overdue = expected.overdue_at.is_some_and(|time| time <= now);
         // A review visits all inboxes, so it must not follow each single expiry.

@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::answer::{self, BYTES, EVENTS, Outcome};
-use crate::call::{Call, Link};
+use crate::call::{Call, OpenSession};
 use crate::failure::Failure;
 use crate::inflow::GateInUse;
 use crate::memory::reserve;
@@ -91,7 +91,7 @@ struct Events {
     subscription: Subscription,
     gate: GateInUse,
     session: Arc<SessionHandle>,
-    link: Arc<Link>,
+    link: Arc<OpenSession>,
     reported_drops: u64,
     has_ended: bool,
     _reserved: Reserved,

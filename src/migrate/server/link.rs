@@ -70,7 +70,7 @@ enum Received {
     Message(Delivery),
 }
 
-pub(crate) struct Link {
+pub(crate) struct ServerConnection {
     socket: Box<dyn Socket>,
     received: BytesMut,
     unsent: BytesMut,
@@ -81,7 +81,7 @@ pub(crate) struct Link {
     pub(crate) greeting: Greeting,
 }
 
-impl Link {
+impl ServerConnection {
     pub(crate) async fn open(server: &Server) -> Result<Self, MigrateError> {
         let tcp = glocal_client::dial::connect(&server.host, server.port, None).await.map_err(io::Error::from)?;
         let mut link = Self {

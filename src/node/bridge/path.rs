@@ -16,7 +16,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::{LIVENESS_CHECK_MS, PATH_ANSWERS_MAX, SILENCE_LOG_MS};
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
-use glocal_engine::bridge::liveness::{Liveness, PathProbes, Peer};
+use glocal_engine::bridge::liveness::{Liveness, PathProbes, Pulse};
 use glocal_engine::driver::Command;
 use glocal_wire::control::FEATURE_PATH_PROBE;
 use glocal_wire::slice::probe_slice;
@@ -106,10 +106,10 @@ impl Path {
             }
             liveness.note_sent(awaiting_acks(&stats.frame_tx));
             let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);
-            if peer == Peer::Dead {
+            if peer == Pulse::Dead {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }
-            let is_silent = peer == Peer::Silent;
+            let is_silent = peer == Pulse::Silent;
             self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
             let is_stuck = |probes: &Mutex<PathProbes>| probes.lock().is_stuck(stats.udp_tx.bytes, rtt_micros, now);
             if self.probes.as_ref().is_some_and(is_stuck) {

@@ -90,7 +90,7 @@ mod tests {
         let relapses = Relapses::default();
         let [acme, beta] = ["acme", "beta"].map(|id| TenantId::parse(id).unwrap());
         let fail_at = |millis| {
-            relapses.count(&acme, "hq/a".to_owned(), "fix it", || "bad\n".to_owned(), Time::from_millis(millis))
+            relapses.count(&acme, "hq/a".to_owned(), "fix it", || "bad\n".to_owned(), Time::from_millis(millis));
         };
         let shown = |one, millis| relapses.lines(one, Time::from_millis(millis));
         for millis in [0, 1, RELAPSE_MS_MAX + 1, RELAPSE_MS_MAX + 2] {

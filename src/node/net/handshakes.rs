@@ -37,7 +37,7 @@ pub enum Unfinished {
 /// Unfinished handshakes of some listeners.
 #[derive(Clone, Debug)]
 pub struct Handshakes {
-    pool: Arc<Mutex<HandshakePool<Arc<Peer>>>>,
+    pool: Arc<Mutex<HandshakePool<Arc<Progress>>>>,
     ended: Arc<Notify>,
     clock: Clock,
     /// Memory of the node, and the bytes that each handshake sets aside in it.
@@ -83,7 +83,7 @@ impl Handshakes {
     fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<HandshakeSlot>, NoPlace> {
         let max = self.places(max);
         let now = self.clock.now();
-        let peer = Arc::new(Peer::new(now));
+        let peer = Arc::new(Progress::new(now));
         let (ticket, displaced) =
             self.pool.lock().enter(remote.ip().into(), Arc::clone(&peer), max, now, |peer| peer.idle_from())?;
         if let Some(displaced) = displaced {
@@ -100,7 +100,7 @@ impl Handshakes {
 pub struct HandshakeSlot {
     handshakes: Handshakes,
     ticket: Ticket,
-    peer: Arc<Peer>,
+    peer: Arc<Progress>,
     remote: SocketAddr,
     /// Span that adds the address to the log lines of the certificate verifier.
     span: tracing::Span,
@@ -143,7 +143,7 @@ const POLLED: u64 = 1;
 
 /// State of one handshake that the pool needs.
 #[derive(Debug, Default)]
-struct Peer {
+struct Progress {
     /// [`BUSY`], [`POLLED`], or the time since which the broker waits for the peer, in microseconds.
     waits_since: AtomicU64,
     has_answered: AtomicBool,
@@ -151,7 +151,7 @@ struct Peer {
     task: AtomicWaker,
 }
 
-impl Peer {
+impl Progress {
     /// Creates the state of a new handshake. No work is lost if it is closed.
     fn new(now: Time) -> Self {
         let peer = Self::default();
@@ -178,7 +178,7 @@ impl Peer {
 }
 
 /// Data for the handshake has arrived.
-impl Wake for Peer {
+impl Wake for Progress {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

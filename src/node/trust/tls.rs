@@ -130,7 +130,8 @@ pub fn proxy_server_config(
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let certified = rustls::sign::CertifiedKey::from_der(chain, key, &provider)?;
     let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12])?;
-    let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
+    let mut config =
+        builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
     config.max_fragment_size = Some(MQTT_RECORD_BYTES_MAX - RECORD_CIPHER_BYTES);
     // Without resumption, a device may lack the extended master secret.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});

@@ -57,16 +57,16 @@ impl Meter {
         match shelf.current() {
             Ok(None) => {}
             Ok(Some(Ok(mut previous))) => {
-                if previous.head.ending == Ending::Open {
-                    previous.head.ending = Ending::Killed;
+                if previous.heading.ending == Ending::Open {
+                    previous.heading.ending = Ending::Killed;
                 }
-                record.head.follows_loss = previous.head.ending == Ending::Killed;
-                unshelved = previous.fill_pause(record.head.day, random_id);
+                record.heading.follows_loss = previous.heading.ending == Ending::Killed;
+                unshelved = previous.fill_pause(record.heading.day, random_id);
                 unshelved.push(previous);
             }
             unreadable => {
                 set_aside(&shelf, unreadable);
-                record.head.follows_loss = true;
+                record.heading.follows_loss = true;
             }
         }
         let since = context.shared.tenants().iter().map(|tenant| (tenant.key(), since_of(tenant))).collect::<Vec<_>>();
@@ -131,7 +131,7 @@ fn since_of(tenant: &Tenant) -> i64 {
 impl State {
     /// Without `today`, the record ends.
     fn sample(&mut self, context: &Context, survey: Option<&Survey>, today: Option<Day>) {
-        if self.record.head.ending != Ending::Open {
+        if self.record.heading.ending != Ending::Open {
             return;
         }
         let mut edges = BTreeMap::<TenantKey, BTreeMap<String, u64>>::new();
@@ -163,7 +163,7 @@ impl State {
                 self.record.add(tenant.id().as_str(), since.unwrap_or(0), row);
             }
         }
-        if today != Some(self.record.head.day) {
+        if today != Some(self.record.heading.day) {
             self.end_record(today);
         }
         self.save();
@@ -181,7 +181,7 @@ impl State {
 
     fn end_record(&mut self, next: Option<Day>) {
         self.record.take_changes();
-        self.record.head.ending = if next.is_some() { Ending::Midnight } else { Ending::Stopped };
+        self.record.heading.ending = if next.is_some() { Ending::Midnight } else { Ending::Stopped };
         self.unshelved.push(self.record.clone());
         if let Some(day) = next {
             self.unshelved.extend(self.record.fill_pause(day, random_id));

@@ -113,8 +113,8 @@ fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::R
     // The broker shelves a record before it begins the next one. In this order, a record is never missed.
     let current = shelf.current()?.and_then(Result::ok);
     let names = shelf.list()?;
-    let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.head.name()));
-    let current = current.map(|record| (record.head.day, record.text()));
+    let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.heading.name()));
+    let current = current.map(|record| (record.heading.day, record.text()));
     let mut sources = vec![Source { broker: own.clone(), shelf, names, current }];
     let others: BTreeSet<_> = Shelf::brokers(state_dir)?.into_iter().chain(expected.iter().cloned()).collect();
     for broker in others.into_iter().filter(|broker| broker != own) {

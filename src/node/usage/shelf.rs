@@ -98,14 +98,14 @@ impl Shelf {
     /// # Errors
     /// The error of the file system.
     pub fn put(&self, mut record: Record) -> io::Result<()> {
-        let name = record.head.name();
+        let name = record.heading.name();
         let open_name = format!("{name}{OPEN}");
         let known = [self.read(&name)?, self.read(&open_name)?];
         let had_open = known[1].is_some();
         for known in known.into_iter().flatten().flatten() {
             record = known.merged(record);
         }
-        let is_open = record.head.ending == Ending::Open;
+        let is_open = record.heading.ending == Ending::Open;
         self.write(&self.0.join(if is_open { &open_name } else { &name }), &record.text())?;
         if had_open && !is_open { glocal_files::remove(&self.0.join(open_name)) } else { Ok(()) }
     }

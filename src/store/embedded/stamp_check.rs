@@ -9,7 +9,7 @@ use super::checkpoint::new_id;
 use crate::StoreError;
 use crate::edit::Edit;
 use crate::log::Log;
-use crate::segment::{self, Origin, Pointer};
+use crate::segment::{self, Pointer, SegmentMaker};
 use crate::stamp::{Mismatch, Recorded, Stamper};
 
 /// Segments as an opening finds them.
@@ -33,12 +33,12 @@ impl Embedded {
         let mut unstamped = Vec::new();
         for number in segments.keys() {
             match segment::origin(&self.disk, *number) {
-                Origin::Stamped(stamp) => {
+                SegmentMaker::Stamped(stamp) => {
                     recorded.check_segment(stamp).map_err(|mismatch| self.stray_segment(*number, mismatch))?;
                     stamps.push(stamp);
                 }
-                Origin::EarlierRelease => unstamped.push(*number),
-                Origin::Unknown => {}
+                SegmentMaker::EarlierRelease => unstamped.push(*number),
+                SegmentMaker::Unknown => {}
             }
         }
         let stamper = Stamper::new(recorded, Stamper::newest(stamps.into_iter()), [new_id()?, new_id()?]);

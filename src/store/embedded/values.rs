@@ -13,13 +13,13 @@ use crate::segment::Appender;
 
 /// Values in a segment to which no stored row points yet. The segment is neither deleted nor compacted while this exists.
 #[derive(Debug)]
-pub(crate) struct Batch<'s> {
+pub(crate) struct UnlinkedValues<'s> {
     store: &'s Embedded,
     pub(super) segment: u64,
     pin: Arc<()>,
 }
 
-impl Batch<'_> {
+impl UnlinkedValues<'_> {
     /// Returns false if the store was opened again, which takes these values for dead.
     pub(crate) fn is_kept(&self) -> bool {
         self.store.with_files(|files| self.is_of(files)).unwrap_or(false)
@@ -31,7 +31,7 @@ impl Batch<'_> {
 }
 
 impl Files {
-    /// Returns true while a segment has a [`Batch`].
+    /// Returns true while a segment has a [`UnlinkedValues`].
     pub(super) fn is_pinned(&self, segment: u64) -> bool {
         self.pins.get(&segment).is_some_and(|pin| Arc::strong_count(pin) > 1)
     }
@@ -39,7 +39,7 @@ impl Files {
 
 impl Embedded {
     /// Moves the large values of a commit to a segment, if they are enough for a sync of their own.
-    pub(crate) fn separate(&self, edits: &mut Edits) -> Result<Option<Batch<'_>>, StoreError> {
+    pub(crate) fn separate(&self, edits: &mut Edits) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
         let mut rows = self.large_rows(edits);
         if rows.iter().map(|(_, row)| row.value.len()).sum::<usize>() < self.limits.batch_bytes {
             return Ok(None);
@@ -49,7 +49,7 @@ impl Embedded {
     }
 
     /// Moves the large values of a checkpoint to a segment. It is another one than that of the commits, so they do not wait.
-    pub(super) fn spill(&self, edits: &mut Edits) -> Result<Option<Batch<'_>>, StoreError> {
+    pub(super) fn spill(&self, edits: &mut Edits) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
         let mut rows = self.large_rows(edits);
         if rows.is_empty() { Ok(None) } else { self.append(&mut rows, |files| &mut files.spill) }
     }
@@ -69,7 +69,7 @@ impl Embedded {
         &self,
         rows: &mut [(u64, &mut Row)],
         place: fn(&mut Files) -> &mut Option<Appender>,
-    ) -> Result<Option<Batch<'_>>, StoreError> {
+    ) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
         let Ok(borrowed) = self.with_files(|files| self.borrow(files, place)) else { return Ok(None) };
         let (mut appender, batch) = borrowed?;
         appender.append(rows)?;
@@ -84,7 +84,7 @@ impl Embedded {
         &self,
         files: &mut Files,
         place: fn(&mut Files) -> &mut Option<Appender>,
-    ) -> Result<(Appender, Batch<'_>), StoreError> {
+    ) -> Result<(Appender, UnlinkedValues<'_>), StoreError> {
         let appender = match place(files).take() {
             Some(appender) => appender,
             // The file is created under the lock, so that no opening can give its number away.
@@ -92,7 +92,7 @@ impl Embedded {
         };
         files.pins.retain(|_, pin| Arc::strong_count(pin) > 1);
         let pin = Arc::clone(files.pins.entry(appender.number).or_default());
-        let batch = Batch { store: self, segment: appender.number, pin };
+        let batch = UnlinkedValues { store: self, segment: appender.number, pin };
         Ok((appender, batch))
     }
 }

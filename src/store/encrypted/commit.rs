@@ -12,7 +12,7 @@ use glocal_stream::store::{CommitError, TenantChanges};
 
 use super::{EncryptedStore, Writer, admit, seal_rows};
 use crate::edit::Edit;
-use crate::embedded::Batch;
+use crate::embedded::UnlinkedValues;
 use crate::heads::TenantHead;
 use crate::{Keys, StoreError};
 
@@ -48,7 +48,7 @@ impl EncryptedStore {
     }
 
     /// Encrypts the changes of all tenants, and stores their large values. Returns nothing if a tenant has no usable head yet.
-    fn prepare(&self, changes: &[TenantChanges]) -> Result<(Vec<Sealed>, Option<Batch<'_>>), StoreError> {
+    fn prepare(&self, changes: &[TenantChanges]) -> Result<(Vec<Sealed>, Option<UnlinkedValues<'_>>), StoreError> {
         let Some(heads) = self.heads_of(changes) else { return Ok(Default::default()) };
         let edits = heads.iter().zip(changes).map(|(head, change)| Ok((head.space, self.seal_changes(head, change)?)));
         let Ok(mut edits) = edits.collect::<Result<_, StoreError>>() else { return Ok(Default::default()) };

@@ -22,13 +22,13 @@ pub(super) const END: [u8; 8] = 1_u64.to_be_bytes();
 
 /// Changes of the table of rows. Ranges are deleted before rows are written.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct RowChanges {
     pub(super) starts: Vec<Vec<u8>>,
     pub(super) ends: Vec<Vec<u8>>,
     pub(super) written: BTreeMap<Vec<u8>, Bytes>,
 }
 
-impl Batch {
+impl RowChanges {
     /// Takes the edits of a memtable, whose order does not matter.
     pub(super) fn of(edits: Edits) -> Self {
         let mut batch = Self::default();
@@ -79,7 +79,7 @@ impl Catalog {
     }
 
     /// Stores a head. If it replaces a sound one with another space, that space becomes garbage.
-    pub(super) fn put(&mut self, tenant: &str, head: &TenantHead, batch: &mut Batch) {
+    pub(super) fn put(&mut self, tenant: &str, head: &TenantHead, batch: &mut RowChanges) {
         if let Some(Entry::Sound(old)) = self.heads.get(tenant)
             && old.space != head.space
             && old.has_rows()
@@ -91,7 +91,7 @@ impl Catalog {
         self.heads.insert_mut(tenant.to_owned(), Entry::Sound(head.clone()));
     }
 
-    pub(super) fn mark(&mut self, space: u64, is_garbage: bool, batch: &mut Batch) {
+    pub(super) fn mark(&mut self, space: u64, is_garbage: bool, batch: &mut RowChanges) {
         let key = [GARBAGE, &space.to_be_bytes()].concat();
         if is_garbage {
             self.garbage.insert_mut(space);

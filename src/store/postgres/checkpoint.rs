@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio_postgres::types::Type;
 
-use super::catalog::Batch;
+use super::catalog::RowChanges;
 use super::failure::column;
 use super::lease::FencingToken;
 use super::pool::{Parameters, RetryPolicy};
@@ -103,7 +103,7 @@ impl Postgres {
         else {
             return;
         };
-        let batch = Batch::of(memtable.into_frozen().to_edits());
+        let batch = RowChanges::of(memtable.into_frozen().to_edits());
         let token = FencingToken { number: end, ..token };
         let moved = self.with_rows(&batch, |rows| self.call(token, MOVE, rows, Length::Long));
         if let Err(failure) = &moved {
@@ -120,7 +120,7 @@ impl Postgres {
     pub(super) fn checkpoint(&self, mut view: View, changes: Changes<'_>) -> Result<(), StoreError> {
         let mut memtable = Arc::unwrap_or_clone(std::mem::take(&mut view.memtable).freeze());
         memtable.apply(changes.edits);
-        let mut batch = Batch::of(memtable.to_edits());
+        let mut batch = RowChanges::of(memtable.to_edits());
         let replaces_head = changes.heads.iter().any(|(tenant, _)| view.catalog.heads.contains_key(tenant.as_str()));
         for (tenant, head) in changes.heads {
             view.catalog.put(tenant.as_str(), head, &mut batch);
@@ -154,7 +154,7 @@ impl Postgres {
     }
 
     /// Runs a statement with the deleted ranges and the written rows of a batch, and counts them for the next vacuum.
-    fn with_rows<T, E>(&self, batch: &Batch, run: impl FnOnce(&Parameters<'_>) -> Result<T, E>) -> Result<T, E> {
+    fn with_rows<T, E>(&self, batch: &RowChanges, run: impl FnOnce(&Parameters<'_>) -> Result<T, E>) -> Result<T, E> {
         let (keys, values): (Vec<_>, Vec<_>) = batch.written.iter().map(|(key, value)| (&key[..], &value[..])).unzip();
         let result = run(&[
             (&batch.starts, Type::BYTEA_ARRAY),

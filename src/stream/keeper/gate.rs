@@ -17,7 +17,7 @@
 //! | schedule | its publisher | write the target | afterwards; periods are skipped |
 //! | source, mirror | its creator | read the message, and write the copy | in turns, where it is stored |
 //! | republishing | the agent that has set it | read the message, and write the new subject | in turns, when it leaves |
-//! | delivery, get | the reader | read the message | as [`super::budget`] says |
+//! | delivery, get | the reader | read the message | as [`super::bounds::budget`] says |
 //! | queue of an MQTT session | its publisher, and its reader | still write the message, and read it | at its broker |
 //! | retained values for a subscription | its subscriber | read the message | afterwards; that client's scans pause |
 //! | marker | the store | | with the message that it replaces |
@@ -50,10 +50,10 @@ use glocal_core::time::Time;
 
 pub(super) use self::claims::{Claim, check_direct_mirror};
 pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
-use super::answers::rewrite;
-use super::budget::{Amount, Work};
-use super::directives::{Directives, Header};
-use super::ledger::AccountId;
+use super::bounds::budget::{Amount, Work};
+use super::bounds::ledger::AccountId;
+use super::publishing::directives::{Directives, Header};
+use super::requests::answers::rewrite;
 use super::writers::WRITER_HEADER;
 use super::{Author, ConsumerId, Keeper, Owner, Rights, StreamId};
 use crate::config::literal;
@@ -86,7 +86,7 @@ enum Payment {
     ByOperation,
     /// The message takes the place of one that was paid for.
     Included,
-    /// The owner has waited for its turn, see [`super::budget::Budget::await_turn`].
+    /// The owner has waited for its turn, see [`super::bounds::budget::Budget::await_turn`].
     InTurn(Work, Owner),
     /// The message cannot wait. The consumer that has caused it pauses until the debt is gone.
     Afterwards(Work, Option<ConsumerId>),

@@ -8,7 +8,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_STREAM, retained_names};
 use glocal_core::name::RawFilter;
 
-use super::catalog::Stream;
+use super::state::catalog::Stream;
 use super::{Keeper, Rights, StreamId};
 use crate::config::literal;
 

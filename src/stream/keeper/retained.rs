@@ -14,10 +14,10 @@ use glocal_core::mqtt::{
 use glocal_core::name::RawFilter;
 use serde_json::json;
 
-use super::directives::Directives;
 use super::gate::check_retained_publish;
-use super::messages::READ_AHEAD;
-use super::walk::Walk;
+use super::publishing::directives::Directives;
+use super::publishing::messages::READ_AHEAD;
+use super::reading::walk::Walk;
 use super::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::config::{StreamConfig, literal};
 use crate::rows::{Stored, StreamRow};

@@ -37,7 +37,7 @@ use glocal_core::access::bundle::MqttTerms;
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Request, StoreState};
 use glocal_core::time::{Time, Timers};
 
-use super::ledger::AccountId;
+use super::bounds::ledger::AccountId;
 use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 
 mod accounts;

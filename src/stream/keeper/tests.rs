@@ -10,6 +10,9 @@ use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
+use super::publishing::headers;
+use super::requests::answers;
+use super::state::catalog;
 use super::*;
 use crate::key::{Key, Kind};
 use crate::store::{ReadError, Row, Rows};

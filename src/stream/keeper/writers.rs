@@ -12,10 +12,10 @@ use glocal_core::access::bundle::MqttTerms;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 
-use super::audit::rows_of;
-use super::headers::raw_value;
-use super::ledger::{AccountId, Ledger, Resource};
-use super::messages::READ_AHEAD;
+use super::bounds::ledger::{AccountId, Ledger, Resource};
+use super::publishing::headers::raw_value;
+use super::publishing::messages::READ_AHEAD;
+use super::state::audit::rows_of;
 use super::{Keeper, MissingRows, StepError, StreamId};
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};

@@ -8,12 +8,12 @@ use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_PATH_MAX, HEADERS_BYTES_MAX
 use glocal_core::name::RawName;
 
 use super::request::{choice, text};
-use super::{Outlook, Position, list, shared, write_position};
+use super::{OriginState, Position, list, shared, write_position};
 use crate::codec::{Read, Write};
 
 /// Messages and deletions that a copy stores in one commit with its new position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Batch {
+pub struct CopyBatch {
     /// Number of the request.
     pub number: u64,
     /// Mark of the position before the batch.
@@ -33,7 +33,7 @@ pub struct Batch {
     /// Rising ranges of sequences in which the origin has no message. A batch has either these or messages.
     pub deleted: Vec<RangeInclusive<u64>>,
     /// State of the origin, unless one of the two ends has release 0.6.0.
-    pub(crate) outlook: Option<Outlook>,
+    pub(crate) origin_state: Option<OriginState>,
 }
 
 /// Message as its origin has stored it.
@@ -85,7 +85,7 @@ impl Message {
     }
 }
 
-impl Batch {
+impl CopyBatch {
     /// Returns true if the batch continues exactly at a position.
     #[must_use]
     pub fn follows(&self, position: Option<&Position>) -> bool {
@@ -126,8 +126,8 @@ impl Batch {
         for message in &self.messages {
             write_message(out, message);
         }
-        if let Some(outlook) = &self.outlook {
-            outlook.write(out);
+        if let Some(origin_state) = &self.origin_state {
+            origin_state.write(out);
         }
     }
 
@@ -143,7 +143,7 @@ impl Batch {
             upstream: list(&mut read, COPY_PATH_MAX, |read| text(read, RAW_BYTES_MAX))?,
             deleted: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
             messages: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
-            outlook: if read.is_over() { None } else { Some(Outlook::read(&mut read)?) },
+            origin_state: if read.is_over() { None } else { Some(OriginState::read(&mut read)?) },
         };
         (read.is_over() && batch.is_ordered()).then_some(batch)
     }

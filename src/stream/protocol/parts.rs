@@ -9,7 +9,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COPY_ENCODED_BYTES_MAX, STREAM_REQUEST_BYTES_MAX};
 use serde::Deserialize;
 
-use super::{Batch, Message, Packed, Packer, VERSION, digest};
+use super::{CopyBatch, Message, Packed, Packer, VERSION, digest};
 use crate::codec::{Read, Write};
 
 /// First byte of a packed batch, and of its parts.
@@ -24,7 +24,7 @@ const PART_HEAD_BYTES: usize = 20;
 #[expect(clippy::large_enum_variant, reason = "nearly every reply is a batch, and none is kept")]
 pub enum Reply {
     /// A complete batch.
-    Batch(Batch),
+    Batch(CopyBatch),
     /// A complete batch that is yet to be unpacked.
     Packed(Packed),
     /// A part of a batch. It shows that the origin lives.
@@ -54,7 +54,7 @@ struct Error {
     description: String,
 }
 
-impl Batch {
+impl CopyBatch {
     /// Returns the payloads of the batch, in order. None is larger than `payload_bytes_max`, if that leaves room for a part.
     #[must_use]
     pub fn encode(&self, payload_bytes_max: usize) -> Vec<Bytes> {
@@ -146,7 +146,7 @@ fn complete(version: u8, contents: &Bytes) -> Option<Reply> {
     if version == PACKED_VERSION {
         Packed::parse(contents).map(Reply::Packed)
     } else {
-        Batch::decode(contents).map(Reply::Batch)
+        CopyBatch::decode(contents).map(Reply::Batch)
     }
 }
 

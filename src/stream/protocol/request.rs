@@ -86,7 +86,7 @@ impl Request {
     /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions first.
     pub const NO_ROOM: u64 = 1;
 
-    /// Bit in the number of a run whose copy can read the outlook of a batch. The numbers of release 0.6.0 are far lower.
+    /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are far lower.
     pub const TAKES_OUTLOOK: u64 = 1 << 62;
 
     /// Bit in the number of a run whose copy takes packed batches. An origin of release 0.6.0 takes it for a part of the number.

@@ -27,11 +27,18 @@ fn message(seq: u64, payload: Vec<u8>) -> Message {
     Message { seq, ns: 1, subject: "a.b".into(), headers: Bytes::new(), payload: payload.into() }
 }
 
-fn batch(messages: Vec<Message>) -> Batch {
-    Batch { number: 4, position: position(), restart: Some(Restart::Replaced), lag: 2, messages, ..Batch::default() }
+fn batch(messages: Vec<Message>) -> CopyBatch {
+    CopyBatch {
+        number: 4,
+        position: position(),
+        restart: Some(Restart::Replaced),
+        lag: 2,
+        messages,
+        ..CopyBatch::default()
+    }
 }
 
-fn join(parts: &[Bytes]) -> Option<Batch> {
+fn join(parts: &[Bytes]) -> Option<CopyBatch> {
     let mut assembly = Assembly::default();
     match parts.iter().map(|part| assembly.take(part)).last()? {
         Reply::Batch(batch) => Some(batch),
@@ -58,8 +65,8 @@ fn the_largest_message_travels_in_parts_that_fit() {
         ..message(9, vec![1; MAX_PAYLOAD_BYTES_CEILING as usize])
     };
     let lives = Lives(position().lives);
-    let outlook = Some(Outlook { clock_ns: 5, kept: Some(0), gaps: 3, holds: None, lives });
-    let deletions = Batch { deleted: vec![1..=1, 3..=9], outlook, ..batch(vec![]) };
+    let origin_state = Some(OriginState { clock_ns: 5, kept: Some(0), gaps: 3, holds: None, lives });
+    let deletions = CopyBatch { deleted: vec![1..=1, 3..=9], origin_state, ..batch(vec![]) };
     for (batch, max, count) in [(batch(vec![largest]), MAX_PAYLOAD_BYTES_CEILING as usize, 2), (deletions, 1024, 1)] {
         let parts = batch.encode(max);
         assert!(parts.len() == count && parts.iter().all(|part| part.len() <= max));

@@ -96,7 +96,15 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
     ("quinn", &["glocal-client", "glocal-node", "glocal-cli"], "sockets belong to node and client"),
     (
         "rustls",
-        &["glocal-client", "glocal-enroll", "glocal-migrate", "glocal-node", "glocal-pki", "glocal-store", "glocal-cli"],
+        &[
+            "glocal-client",
+            "glocal-enroll",
+            "glocal-migrate",
+            "glocal-node",
+            "glocal-pki",
+            "glocal-store",
+            "glocal-cli",
+        ],
         "TLS belongs to node and clients; pki uses only HPKE, and store passes on the node's settings",
     ),
     ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),

@@ -60,7 +60,11 @@ fn read(chain_file: &Path, key_file: &Path) -> anyhow::Result<TlsAcceptor> {
 
     let (chain_file, key_file) = (chain_file.display(), key_file.display());
     match proxy_server_config(chain, key) {
-        Err(rustls::Error::InconsistentKeys(_)) => anyhow::bail!("the key '{key_file}' does not belong to the certificate '{chain_file}'"),
-        config => Ok(TlsAcceptor::from(config.with_context(|| format!("'{chain_file}' cannot be used with '{key_file}'"))?)),
+        Err(rustls::Error::InconsistentKeys(_)) => {
+            anyhow::bail!("the key '{key_file}' does not belong to the certificate '{chain_file}'")
+        }
+        config => {
+            Ok(TlsAcceptor::from(config.with_context(|| format!("'{chain_file}' cannot be used with '{key_file}'"))?))
+        }
     }
 }

@@ -5,8 +5,8 @@ fn edge(key: u32, name: &str) -> Arc<Edge> {
     Arc::new(Edge::new(EdgeKey(key), label(name), node("r/peer")))
 }
 
-fn link(a: u32, b: u32, cost: u32, own: Option<&Arc<Edge>>) -> Link {
-    Link { a: BrokerIndex(a), b: BrokerIndex(b), cost, own: own.map(Arc::clone) }
+fn link(a: u32, b: u32, cost: u32, own: Option<&Arc<Edge>>) -> RouteEdge {
+    RouteEdge { a: BrokerIndex(a), b: BrokerIndex(b), cost, own: own.map(Arc::clone) }
 }
 
 fn ways(hops: &[Option<Hop>]) -> Vec<Option<(u32, u32)>> {

@@ -10,7 +10,7 @@ use super::record::{begin, field};
 use super::{Consent, FabricEdge, Item, LinkError, LinkState, Topology};
 use crate::limits::{DEAD_MS_MIN, LINK_RETURN_HOLD_MS};
 use crate::mesh::edge::EdgeKey;
-use crate::mesh::routes::{self, BrokerIndex, Link};
+use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
 use crate::name::Label;
 use crate::time::Time;
 
@@ -76,7 +76,7 @@ impl Topology {
             let edges =
                 self.edges.iter().filter(|edge| edge.epoch_if_up().is_some() && (takes_silent || !edge.is_silent()));
             let links: Vec<_> =
-                edges.map(|&FabricEdge { ends: [a, b], .. }| Link { a, b, cost: 1, own: None }).collect();
+                edges.map(|&FabricEdge { ends: [a, b], .. }| RouteEdge { a, b, cost: 1, own: None }).collect();
             routes::reached(self.brokers.len(), self.own, &links)
         };
         Some(&reached(true) - &reached(false))

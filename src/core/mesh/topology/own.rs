@@ -13,7 +13,7 @@ use crate::limits::{
 };
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::metered::LastDigest;
-use crate::mesh::routes::{self, BrokerIndex, Link};
+use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
 use crate::time::Time;
 
 impl Topology {
@@ -34,7 +34,7 @@ impl Topology {
     /// Returns the brokers that this one reaches over edges that are up, whatever tenants these carry.
     #[must_use]
     pub fn reached(&self) -> BTreeSet<BrokerIndex> {
-        let links = self.edges().filter_map(|(_, [a, b], cost)| Some(Link { a, b, cost: cost?, own: None }));
+        let links = self.edges().filter_map(|(_, [a, b], cost)| Some(RouteEdge { a, b, cost: cost?, own: None }));
         routes::reached(self.brokers.len(), self.own, &links.collect::<Vec<_>>())
     }
 

@@ -7,7 +7,7 @@
 use super::{LinkState, LinkStatement, OwnEdge, Topology};
 use crate::limits::LINK_RETURN_HOLD_MS;
 use crate::mesh::edge::EdgeKey;
-use crate::mesh::routes::{self, Link};
+use crate::mesh::routes::{self, RouteEdge};
 
 impl Topology {
     /// Notes that the peer of an edge of this broker has fallen silent, or answers again.
@@ -66,8 +66,8 @@ impl Topology {
     fn has_detour(&self, place: usize) -> bool {
         let Some(ends) = self.edges.get(place).map(|edge| edge.ends) else { return false };
         let others = self.edges().enumerate().filter(|(other, _)| *other != place);
-        let links: Vec<Link> =
-            others.filter_map(|(_, (_, [a, b], cost))| Some(Link { a, b, cost: cost?, own: None })).collect();
+        let links: Vec<RouteEdge> =
+            others.filter_map(|(_, (_, [a, b], cost))| Some(RouteEdge { a, b, cost: cost?, own: None })).collect();
         routes::joins(self.brokers.len(), ends, &links)
     }
 }

@@ -30,7 +30,7 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
-use super::peer::Peer;
+use super::terms::Terms;
 use crate::message::queued::Copies;
 use crate::session::client::Published;
 use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
@@ -345,9 +345,9 @@ impl Answers {
     ///
     /// # Errors
     /// A refusal in MQTT 3.1.1, where only the end of the connection can tell it.
-    pub(super) fn write(&mut self, peer: &Peer, out: &mut BytesMut) -> Result<(), Refusal> {
+    pub(super) fn write(&mut self, terms: &Terms, out: &mut BytesMut) -> Result<(), Refusal> {
         while let Some(first) = self.pending.front().filter(|first| first.is_decided()) {
-            let ends = peer.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
+            let ends = terms.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
             let is_answered = !ends && !first.is_orphan;
             if !first.is_orphan {
                 self.has_refused = ends;
@@ -359,13 +359,13 @@ impl Answers {
             let step = if qos == Qos::Two { Step::Received } else { Step::Ack };
             match refusal {
                 _ if is_orphan => {}
-                None => encode::step(out, peer.version, step, id, Code::Success, &[]),
-                Some(refusal) if peer.version == Version::V3 => {
+                None => encode::step(out, terms.version, step, id, Code::Success, &[]),
+                Some(refusal) if terms.version == Version::V3 => {
                     return Err(Refusal { text: format!("{} (topic {topic})", refusal.text), ..*refusal });
                 }
                 Some(refusal) => {
-                    let problem = peer.problem(&refusal.text, 0);
-                    encode::step(out, peer.version, step, id, for_publish(refusal.code), problem.bytes());
+                    let problem = terms.problem(&refusal.text, 0);
+                    encode::step(out, terms.version, step, id, for_publish(refusal.code), problem.bytes());
                 }
             }
         }

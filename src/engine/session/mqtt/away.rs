@@ -50,7 +50,7 @@ impl State {
 
     /// Returns true if the session outlives its connection.
     pub(super) const fn is_kept(&self) -> bool {
-        self.peer.is_persistent() && !self.is_discarded
+        self.terms.is_persistent() && !self.is_discarded
     }
 
     /// Returns true if a new connection may take the session now.
@@ -61,7 +61,7 @@ impl State {
 
     /// Returns the time of the will, or else that of the session's end.
     pub(super) fn next_deadline(&self, since: Time) -> Time {
-        let seconds = self.will.as_ref().map_or(u32::MAX, |will| will.delay_seconds).min(self.peer.expiry_seconds);
+        let seconds = self.will.as_ref().map_or(u32::MAX, |will| will.delay_seconds).min(self.terms.expiry_seconds);
         since.plus_millis(u64::from(seconds) * 1_000)
     }
 

@@ -16,8 +16,8 @@ use glocal_wire::mqtt::{Code, Connect, Limits, Next, Packet, PropertyWriter, Pub
 use super::MqttSession;
 use super::end::{MqttEnd, code_of};
 use super::message::{Untranslated, Will};
-use super::peer::Peer;
 use super::state::{Greeting, Phase, Registration, State, Takeover};
+use super::terms::Terms;
 use crate::session::client::{Client, Effects};
 use crate::shared::devices::{Claim, SessionKey};
 
@@ -46,7 +46,7 @@ impl MqttSession {
     fn on_connect(&mut self, connect: &Connect<'_>, now: Time, effects: &mut Effects) -> Result<bool, MqttEnd> {
         let tenant = self.identity.tenant();
         let at_store = tenant.as_ref().filter(|tenant| tenant.session_store() != StoreState::Off);
-        self.peer = Peer::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
+        self.terms = Terms::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         check(connect)?;
         if self.is_astray(&tenant) {
@@ -66,7 +66,7 @@ impl MqttSession {
             effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_LOOK_MS)));
             return Ok(false);
         };
-        state.peer = self.peer;
+        state.terms = self.terms;
         state.expect_repeats(connect, now);
         // In MQTT 3.1.1, the client never learns an id that the broker has chosen, so it cannot return with it.
         let can_return = assigned.is_none() || connect.version == Version::V5;
@@ -141,7 +141,7 @@ impl MqttSession {
         client.handle().set_client_id(client_id);
         let claim = if is_clean { Claim::Clean } else { Claim::Resume };
         let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.parked_index) else {
-            let state = State::new(self.identity.clone(), client, client_id, Registration { shared, key }, self.peer);
+            let state = State::new(self.identity.clone(), client, client_id, Registration { shared, key }, self.terms);
             return Some((Box::new(state), false));
         };
 
@@ -166,8 +166,8 @@ impl MqttSession {
         if !retains {
             properties.u8(id::RETAIN_AVAILABLE, 0);
         }
-        if connect.properties.number(id::SESSION_EXPIRY) > Some(self.peer.expiry_seconds) {
-            properties.u32(id::SESSION_EXPIRY, self.peer.expiry_seconds);
+        if connect.properties.number(id::SESSION_EXPIRY) > Some(self.terms.expiry_seconds) {
+            properties.u32(id::SESSION_EXPIRY, self.terms.expiry_seconds);
         }
         if let Some(assigned) = assigned {
             properties.binary(id::ASSIGNED_CLIENT_ID, assigned.as_bytes());

@@ -28,8 +28,8 @@ impl State {
 
     fn take_packets(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
         let limits = Limits {
-            version: Some(self.peer.version),
-            is_v31: self.peer.is_v31,
+            version: Some(self.terms.version),
+            is_v31: self.terms.is_v31,
             payload_bytes_max: self.identity.shared.max_payload_bytes,
         };
         let mut used = 0;
@@ -111,7 +111,7 @@ impl State {
             _ => return self.outbox.finish(id, step, &mut effects.batch.work),
         };
         if let Reply::Now(code) = reply {
-            encode::step(&mut effects.replies, self.peer.version, answer, id, code, &[]);
+            encode::step(&mut effects.replies, self.terms.version, answer, id, code, &[]);
         }
     }
 
@@ -122,10 +122,10 @@ impl State {
 
     fn on_disconnect(&mut self, code: u8, session_expiry: Option<u32>) -> MqttEnd {
         match session_expiry {
-            Some(1..) if !self.peer.is_persistent() => {
+            Some(1..) if !self.terms.is_persistent() => {
                 return MqttError::Violation("DISCONNECT has a Session Expiry Interval, and CONNECT had none").into();
             }
-            Some(seconds) => self.peer.expiry_seconds = seconds.min(self.peer.expiry_seconds_max),
+            Some(seconds) => self.terms.expiry_seconds = seconds.min(self.terms.expiry_seconds_max),
             None => {}
         }
         if code == Code::Success as u8 {

@@ -37,7 +37,7 @@ impl State {
 
     /// Appends the answers that are due. Returns the reason to end the connection, if there is one.
     pub(super) fn write_answers(&mut self, effects: &mut Effects) -> Result<(), MqttEnd> {
-        if let Err(Refusal { code, text }) = self.answers.write(&self.peer, &mut effects.replies) {
+        if let Err(Refusal { code, text }) = self.answers.write(&self.terms, &mut effects.replies) {
             return Err(MqttEnd::refused(code, format!("MQTT 3.1.1 cannot refuse a publish in another way: {text}")));
         }
         self.end.take().map_or(Ok(()), Err)
@@ -135,7 +135,7 @@ impl State {
     /// Tells a client of MQTT 5 that its message is published, but not retained. One of 3.1.1 could only lose its connection. It
     /// would then repeat the message without end, and subscribers and streams would get each repeat.
     pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
-        if self.peer.version == Version::V5 {
+        if self.terms.version == Version::V5 {
             self.answers
                 .refuse(number, Refusal { code, text: format!("the message is published, but not retained: {text}") });
         }

@@ -18,7 +18,7 @@ use glocal_wire::mqtt::headers::{Facts, properties_into};
 use glocal_wire::mqtt::names::topic_into;
 use glocal_wire::mqtt::{Code, PropertyWriter, Qos, Step, Version, encode, id};
 
-use super::peer::Peer;
+use super::terms::Terms;
 use crate::message::record::{Record, Retain};
 
 /// Number of entries for which an empty queue keeps memory.
@@ -143,11 +143,11 @@ impl Outbox {
 
     /// Returns true if a new delivery of QoS 1 or 2 may be sent.
     #[inline]
-    pub(super) fn is_open(&self, peer: &Peer) -> bool {
+    pub(super) fn is_open(&self, terms: &Terms) -> bool {
         let Some(oldest) = self.unanswered.front() else { return true };
         self.unsent == 0
             && !self.is_draining
-            && self.unanswered.len() < peer.unanswered_max
+            && self.unanswered.len() < terms.unanswered_max
             && self.unanswered_bytes < self.room_bytes.unwrap_or(usize::MAX).min(MQTT_UNANSWERED_BYTES_MAX)
             && oldest.id != self.next_id()
     }
@@ -165,18 +165,18 @@ impl Outbox {
         &mut self,
         record: &Record<'_>,
         arrival: Arrival,
-        peer: &Peer,
+        terms: &Terms,
         now: Time,
         out: &mut BytesMut,
     ) -> Result<(), DropReason> {
         if let Some(entry) = arrival.entry {
-            return self.send_entry(record, (arrival, entry), peer, now, out);
+            return self.send_entry(record, (arrival, entry), terms, now, out);
         }
         let id = self.next_id();
         let packet = Packet { record, arrival, id, is_duplicate: false };
-        packet.write(peer, now, &mut self.topic, out)?;
+        packet.write(terms, now, &mut self.topic, out)?;
         if record.qos != Qos::Zero {
-            let held = (peer.is_persistent() || record.share.is_some()).then(|| Held::new(record, arrival));
+            let held = (terms.is_persistent() || record.share.is_some()).then(|| Held::new(record, arrival));
             self.unanswered_bytes += held.as_ref().map_or(0, Held::held_bytes);
             let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
             self.unanswered.push_back(Unanswered { id, awaits, held, kept: Kept::Nothing });
@@ -189,17 +189,17 @@ impl Outbox {
         &mut self,
         record: &Record<'_>,
         (arrival, entry): (Arrival, Entry),
-        peer: &Peer,
+        terms: &Terms,
         now: Time,
         out: &mut BytesMut,
     ) -> Result<(), DropReason> {
         if !entry.has_packet_id {
             self.acknowledgements.push(Acknowledgement::Done(entry.seq));
-            return self.send(record, Arrival { entry: None, ..arrival }, peer, now, out);
+            return self.send(record, Arrival { entry: None, ..arrival }, terms, now, out);
         }
         let id = packet_id(entry.seq);
         let packet = Packet { record, arrival, id, is_duplicate: entry.is_repeat };
-        packet.write(peer, now, &mut self.topic, out).inspect_err(|_| self.give_up(entry, record.qos))?;
+        packet.write(terms, now, &mut self.topic, out).inspect_err(|_| self.give_up(entry, record.qos))?;
         let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
         self.unanswered.push_back(Unanswered { id, awaits, held: None, kept: Kept::Entry(entry.seq) });
         Ok(())
@@ -228,11 +228,11 @@ impl Outbox {
     }
 
     /// Appends the `PUBREL` of a delivery that the session store will not repeat.
-    pub(super) fn release(&mut self, id: u16, peer: &Peer, out: &mut BytesMut) {
+    pub(super) fn release(&mut self, id: u16, terms: &Terms, out: &mut BytesMut) {
         match self.unanswered.iter_mut().find(|delivery| (delivery.id, delivery.kept) == (id, Kept::Receipt)) {
             Some(delivery) => {
                 delivery.kept = Kept::PacketId;
-                encode::step(out, peer.version, Step::Release, id, Code::Success, &[]);
+                encode::step(out, terms.version, Step::Release, id, Code::Success, &[]);
             }
             None => self.resume_release(id),
         }
@@ -308,15 +308,15 @@ impl Outbox {
         self.unsent = self.unanswered.len();
     }
 
-    pub(super) fn may_resend(&self, peer: &Peer) -> bool {
-        self.unsent > 0 && self.unanswered.len() - self.unsent < peer.unanswered_max
+    pub(super) fn may_resend(&self, terms: &Terms) -> bool {
+        self.unsent > 0 && self.unanswered.len() - self.unsent < terms.unanswered_max
     }
 
     /// Appends the next packet that an earlier connection has left unanswered, if [`Self::may_resend`]. Gives the delivery up if
     /// `may_read` refuses its name, and returns the reason if the client cannot take it.
     pub(super) fn resend(
         &mut self,
-        peer: &Peer,
+        terms: &Terms,
         now: Time,
         out: &mut BytesMut,
         may_read: impl FnOnce(&[u8]) -> bool,
@@ -327,10 +327,10 @@ impl Outbox {
             Some((record, _)) if !may_read(record.name) => Err(None),
             Some((record, arrival)) => {
                 let packet = Packet { record: &record, arrival, id: *id, is_duplicate: true };
-                packet.write(peer, now, &mut self.topic, out).map_err(|reason| Some((arrival.class, reason)))
+                packet.write(terms, now, &mut self.topic, out).map_err(|reason| Some((arrival.class, reason)))
             }
             None => {
-                encode::step(out, peer.version, Step::Release, *id, Code::Success, &[]);
+                encode::step(out, terms.version, Step::Release, *id, Code::Success, &[]);
                 Ok(())
             }
         };
@@ -423,12 +423,12 @@ struct Packet<'p> {
 
 impl Packet<'_> {
     #[inline]
-    fn write(&self, peer: &Peer, now: Time, topic: &mut Vec<u8>, out: &mut BytesMut) -> Result<(), DropReason> {
+    fn write(&self, terms: &Terms, now: Time, topic: &mut Vec<u8>, out: &mut BytesMut) -> Result<(), DropReason> {
         let Self { record, id, is_duplicate, .. } = *self;
         let facts = if record.headers.is_empty() { Facts::default() } else { Facts::read(record.headers) };
         let expiry = facts.expiry.map(|seconds| self.seconds_left(seconds, now)).transpose()?;
         let mut properties = PropertyWriter::default();
-        if peer.version == Version::V5 {
+        if terms.version == Version::V5 {
             self.write_properties(expiry, topic, &mut properties);
         }
         if !topic_into(record.name, topic) {
@@ -438,8 +438,8 @@ impl Packet<'_> {
         let Record { qos, payload, .. } = *record;
         let properties = properties.bytes();
         let delivery =
-            encode::Delivery { version: peer.version, topic, qos, retain, is_duplicate, id, properties, payload };
-        if delivery.bytes() > peer.packet_bytes_max {
+            encode::Delivery { version: terms.version, topic, qos, retain, is_duplicate, id, properties, payload };
+        if delivery.bytes() > terms.packet_bytes_max {
             return Err(DropReason::TooLarge);
         }
         delivery.encode_into(out);

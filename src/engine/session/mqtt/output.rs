@@ -64,8 +64,8 @@ impl State {
     }
 
     fn has_output(&self, lanes: &SessionLanes) -> bool {
-        let is_open = self.outbox.is_open(&self.peer);
-        self.outbox.may_resend(&self.peer)
+        let is_open = self.outbox.is_open(&self.terms);
+        self.outbox.may_resend(&self.terms)
             || (is_open && (self.outbox.has_backlog() || self.reading.has_page()))
             || next_lane(lanes, is_open).is_some()
     }
@@ -117,17 +117,18 @@ impl State {
 
     /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have changed since.
     fn send_held(&mut self, turn: &mut Turn<'_>) {
-        while turn.has_room() && self.outbox.may_resend(&self.peer) {
+        while turn.has_room() && self.outbox.may_resend(&self.terms) {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let may_read = |name: &[u8]| may_read(&self.identity, name);
-            if let Some((class, reason)) = self.outbox.resend(&self.peer, turn.now, &mut turn.effects.replies, may_read)
+            if let Some((class, reason)) =
+                self.outbox.resend(&self.terms, turn.now, &mut turn.effects.replies, may_read)
             {
                 self.count_lost(class, reason, 1);
             }
         }
         self.hold_older(turn);
         while turn.has_room()
-            && self.outbox.is_open(&self.peer)
+            && self.outbox.is_open(&self.terms)
             && let Some(held) = self.outbox.take_held()
             && let Some(record) = held.record()
         {
@@ -160,7 +161,7 @@ impl State {
     /// Sends the messages in the lanes, oldest first. Returns true if some are left.
     fn send_lanes(&mut self, turn: &mut Turn<'_>) -> bool {
         loop {
-            let takes_reliable = self.outbox.is_open(&self.peer) && !self.outbox.has_backlog();
+            let takes_reliable = self.outbox.is_open(&self.terms) && !self.outbox.has_backlog();
             // A note may be an earlier message of the same publisher, from the session store.
             let is_due = || turn.has_room() && (self.store.attached.is_none() || !self.handle().has_notes());
             let choose = |lanes: &SessionLanes| next_lane(lanes, takes_reliable).filter(|_| is_due());
@@ -170,7 +171,7 @@ impl State {
             };
             for record in records(&frame) {
                 let is_behind = arrival.class.is_reliable() && self.outbox.has_backlog();
-                if is_behind || (record.qos != Qos::Zero && !self.outbox.is_open(&self.peer)) {
+                if is_behind || (record.qos != Qos::Zero && !self.outbox.is_open(&self.terms)) {
                     self.outbox.hold(&record, arrival);
                 } else {
                     self.send_live(&record, arrival, turn);
@@ -216,7 +217,7 @@ impl State {
     fn send(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
         turn.effects.batch.work.add(WORK_SESSION_COPY);
         turn.effects.batch.work.add_bytes(record.bytes());
-        match self.outbox.send(record, arrival, &self.peer, turn.now, &mut turn.effects.replies) {
+        match self.outbox.send(record, arrival, &self.terms, turn.now, &mut turn.effects.replies) {
             Ok(()) => {
                 *arrival.class.of_mut(&mut turn.written) += 1;
                 turn.delivered.add(Volume::of(record.payload));
@@ -230,7 +231,7 @@ impl State {
         let Some((page, tag, at)) = self.reading.page(&self.subscriptions) else { return false };
         let id = tag.id.to_be_bytes();
         let mut rest = &page[..];
-        while !rest.is_empty() && turn.has_room() && self.outbox.is_open(&self.peer) && !self.outbox.has_backlog() {
+        while !rest.is_empty() && turn.has_room() && self.outbox.is_open(&self.terms) && !self.outbox.has_backlog() {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let Some(Retained { name, headers, payload, age_seconds }) = Retained::take(&mut rest) else {
                 rest = &[];

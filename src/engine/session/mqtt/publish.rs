@@ -77,7 +77,7 @@ impl State {
                 return Ok(false);
             }
             self.check_window(&publish)?;
-            let logged_topic = if self.peer.version == Version::V3 { publish.topic } else { "" };
+            let logged_topic = if self.terms.version == Version::V3 { publish.topic } else { "" };
             number =
                 self.answers.open_number().or_else(|| self.answers.begin(self.sent(&publish, now), logged_topic, now));
             if number.is_none() {
@@ -124,7 +124,7 @@ impl State {
     }
 
     fn check_window(&self, publish: &Publish<'_>) -> Result<(), MqttEnd> {
-        if self.peer.version == Version::V5 && publish.qos == Qos::Two && self.answers.is_over_window(publish.id) {
+        if self.terms.version == Version::V5 && publish.qos == Qos::Two && self.answers.is_over_window(publish.id) {
             let text = format!("more than {MQTT_RECEIVE_MAX} messages of QoS 2 are not released");
             return Err(MqttEnd::refused(Code::ReceiveMaximumExceeded, text));
         }
@@ -139,7 +139,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<Attempt, MqttEnd> {
         let Publish { qos, retain, payload, topic, .. } = *publish;
-        if retain && self.peer.version == Version::V5 && !self.retains(now) {
+        if retain && self.terms.version == Version::V5 && !self.retains(now) {
             return Err(MqttEnd::refused(Code::RetainNotSupported, NO_RETAINING));
         }
         let mut name = std::mem::take(&mut self.name);

@@ -28,7 +28,7 @@ impl State {
     /// Gives the store the changes of the current packet.
     fn register_deferred(&mut self, now: Time) {
         let has_store = matches!(self.store.state, StoreState::Open | StoreState::Opening);
-        let is_first = self.store.attached.is_none() && self.store.retries_at.is_none() && !self.peer.is_persistent();
+        let is_first = self.store.attached.is_none() && self.store.retries_at.is_none() && !self.terms.is_persistent();
         if has_store && is_first && !self.subscriptions.is_empty() {
             self.attach(true, now);
         } else if is_first && self.store.state == StoreState::Degraded {

@@ -28,7 +28,7 @@ impl State {
     /// Returns the facts of a publish with QoS 1 or 2 by which its repeat is known.
     pub(super) fn sent(&self, publish: &Publish<'_>, now: Time) -> Sent {
         let Publish { id, qos, is_duplicate, .. } = *publish;
-        let may_repeat = self.peer.version == Version::V3 || self.peer.is_persistent() || is_duplicate;
+        let may_repeat = self.terms.version == Version::V3 || self.terms.is_persistent() || is_duplicate;
         let fingerprint = if may_repeat || qos == Qos::Two { publish.fingerprint() } else { 0 };
         // A new message ends the memory of an equal one, so that its own repeat is not taken for that of the old one.
         let known = self.returning.as_ref().filter(|returning| returning.is_known);

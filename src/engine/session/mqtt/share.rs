@@ -44,7 +44,7 @@ impl State {
     /// Hands on the unanswered and the waiting messages of a session without a connection. Returns false if another turn is needed.
     pub(super) fn hand_on_held(&mut self, since: Time, now: Time, effects: &mut Effects) -> bool {
         let Some(leaving) = &self.leaving else { return true };
-        let is_last = !self.is_kept() || now >= since.plus_millis(u64::from(self.peer.expiry_seconds) * 1_000);
+        let is_last = !self.is_kept() || now >= since.plus_millis(u64::from(self.terms.expiry_seconds) * 1_000);
         let mut position = if is_last == leaving.is_last { leaving.position } else { 0 };
         while position < self.outbox.len() && !effects.batch.work.is_spent() {
             effects.batch.work.add(WORK_SESSION_COPY);

@@ -19,8 +19,8 @@ use super::farewell::Farewell;
 use super::message::Will;
 use super::outbox::Outbox;
 use super::overlap::Overlap;
-use super::peer::Peer;
 use super::reading::{Job, Reading};
+use super::terms::Terms;
 use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
@@ -36,7 +36,7 @@ pub(super) struct State {
     pub(super) key: Arc<str>,
     /// `None` when the session has ended.
     pub(super) registration: Option<Registration>,
-    pub(super) peer: Peer,
+    pub(super) terms: Terms,
     pub(super) phase: Phase,
     /// Reason to end the connection at the next opportunity.
     pub(super) end: Option<MqttEnd>,
@@ -177,7 +177,7 @@ impl State {
         client: Client,
         client_id: &str,
         registration: Registration,
-        peer: Peer,
+        terms: Terms,
     ) -> Self {
         Self {
             charge: Charge::new(Arc::clone(client.tenant().memory())),
@@ -186,7 +186,7 @@ impl State {
             client_id: client_id.into(),
             key: registration.key.text(),
             registration: Some(registration),
-            peer,
+            terms,
             phase: Phase::Connected,
             end: None,
             is_discarded: false,

@@ -71,7 +71,7 @@ impl State {
     pub(super) fn open_stored(&mut self, now: Time, effects: &mut Effects) -> bool {
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
         if let Some(is_clean) = greeting.opens_clean.take().filter(|_| self.store.state != StoreState::Off) {
-            if is_clean && !self.peer.is_persistent() {
+            if is_clean && !self.terms.is_persistent() {
                 self.tell_store(Request::Discard(self.key()), now);
             } else {
                 self.attach(is_clean, now);
@@ -90,11 +90,11 @@ impl State {
         let has_missed_values = self.store.retries_at.take().is_some();
         self.store.attempt += 1;
         let attachment = Attachment { session: self.identity.id, attempt: self.store.attempt };
-        let expiry_seconds = self.peer.expiry_seconds;
+        let expiry_seconds = self.terms.expiry_seconds;
         let will = if let Phase::Greeting(greeting) = &self.phase { &greeting.will } else { &self.will };
         let will = will
             .as_ref()
-            .filter(|_| self.peer.is_persistent())
+            .filter(|_| self.terms.is_persistent())
             .map(|will| self.stored_will(will, self.store.connected_at));
         self.store.has_will = will.is_some();
         let is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
@@ -119,11 +119,11 @@ impl State {
         attached.is_takeover = is_takeover;
         attached.ask(Request::Open(attachment, open), now);
         self.store.attached = Some(Box::new(attached));
-        if self.peer.is_persistent() {
+        if self.terms.is_persistent() {
             self.outbox.leave_ids_to_store(self.store.connection);
         }
         // A session that was stored so far counts as persistent until the store has answered.
-        let is_persistent = self.peer.is_persistent() || self.store.is_persistent;
+        let is_persistent = self.terms.is_persistent() || self.store.is_persistent;
         self.register_subscriptions(has_missed_values, now);
         self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
     }
@@ -132,7 +132,7 @@ impl State {
     /// so that the old queue does not follow newer messages.
     fn hand_over(&mut self, now: Time) {
         let ends_old = std::mem::take(&mut self.store.began_without_key);
-        self.attach(ends_old || !self.peer.is_persistent(), now);
+        self.attach(ends_old || !self.terms.is_persistent(), now);
     }
 
     /// Follows the store's state and the time.
@@ -163,7 +163,7 @@ impl State {
         if self.store.attached.is_some() || self.store.retries_at.is_some_and(|time| now < time) {
             return;
         }
-        let needs_store = self.peer.is_persistent() || !self.subscriptions.is_empty();
+        let needs_store = self.terms.is_persistent() || !self.subscriptions.is_empty();
         let is_free = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
         if state == StoreState::Open && needs_store && is_free {
             self.hand_over(now);
@@ -186,7 +186,7 @@ impl State {
         self.detach_if_silent(now, effects);
         if let Some(mut attached) = self.store.attached.take_if(|attached| attached.gives_up_at().is_none()) {
             let absent_seconds = u32::try_from(now.micros_since(since) / 1_000_000).unwrap_or(u32::MAX);
-            let left_seconds = self.peer.expiry_seconds.saturating_sub(absent_seconds);
+            let left_seconds = self.terms.expiry_seconds.saturating_sub(absent_seconds);
             attached.expiry_seconds = if self.is_kept() { left_seconds } else { 0 };
             self.store.unrestored = Vec::new();
             self.outbox.forget_entries();
@@ -232,10 +232,10 @@ impl State {
                 self.on_registered(&refused, effects);
             }
             Event::Delivery(delivery) => self.on_delivery(&delivery, now, effects),
-            Event::Received(id) => self.outbox.release(id, &self.peer, &mut effects.replies),
+            Event::Received(id) => self.outbox.release(id, &self.terms, &mut effects.replies),
             Event::Released(id) => {
                 attached.releases = attached.releases.saturating_sub(1);
-                encode::step(&mut effects.replies, self.peer.version, Step::Complete, id, Code::Success, &[]);
+                encode::step(&mut effects.replies, self.terms.version, Step::Complete, id, Code::Success, &[]);
             }
         }
     }
@@ -355,7 +355,7 @@ impl State {
         if let Some(mut attached) = self.store.attached.take() {
             // A client that was never accepted would not know that its session is new.
             let ends = is_removed || (is_unknown && attached.is_open);
-            attached.expiry_seconds = if ends { 0 } else { self.peer.expiry_seconds };
+            attached.expiry_seconds = if ends { 0 } else { self.terms.expiry_seconds };
         }
         self.store.retries_at = None;
         self.store.unrestored = Vec::new();
@@ -370,7 +370,7 @@ impl State {
             let repeat_seconds = if is_in_use { u32::try_from(MQTT_REPEAT_MS_MAX / 1000).unwrap_or(0) } else { 0 };
             seconds = repeat_seconds.max(self.will.as_ref().map_or(0, |will| will.delay_seconds));
         }
-        self.peer.expiry_seconds = self.peer.expiry_seconds.min(seconds);
+        self.terms.expiry_seconds = self.terms.expiry_seconds.min(seconds);
     }
 
     /// Deletes the store's copy of a will that is void, or that no stored session wants.

@@ -61,11 +61,11 @@ impl State {
         let mut answer = Deferred { is_subscribe: true, id, ..Deferred::default() };
         self.narrowing_room = MQTT_NARROWED_PACKET_MAX;
         for (text, mut options) in filters {
-            if self.peer.is_bridge {
+            if self.terms.is_bridge {
                 options = Options { no_local: true, retain_as_published: true, ..options };
             }
             let added = match map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).map_err(Untranslated::from) {
-                Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.peer.is_bridge => {
+                Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.terms.is_bridge => {
                     return Err(MqttError::Violation("a shared subscription has No Local").into());
                 }
                 Ok(mapped) => self.subscribe(text, &mapped, options, subscription_id.unwrap_or(0), now, effects),
@@ -228,10 +228,10 @@ impl State {
             }
         }
         if is_subscribe {
-            let problem = self.peer.problem(&problem, codes.len());
-            encode::suback(&mut effects.replies, self.peer.version, id, &codes, problem.bytes());
+            let problem = self.terms.problem(&problem, codes.len());
+            encode::suback(&mut effects.replies, self.terms.version, id, &codes, problem.bytes());
         } else {
-            encode::unsuback(&mut effects.replies, self.peer.version, id, &codes);
+            encode::unsuback(&mut effects.replies, self.terms.version, id, &codes);
         }
     }
 }

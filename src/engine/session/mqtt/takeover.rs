@@ -63,8 +63,8 @@ impl State {
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
         let properties = greeting.properties.bytes();
         // MQTT 3.1 reserves the byte with this flag.
-        let is_present = greeting.is_present && !self.peer.is_v31;
-        encode::connack(&mut effects.replies, self.peer.version, is_present, Code::Success, properties);
+        let is_present = greeting.is_present && !self.terms.is_v31;
+        encode::connack(&mut effects.replies, self.terms.version, is_present, Code::Success, properties);
         self.will = greeting.will.take();
         self.phase = Phase::Connected;
         if self.store.attached.is_some() {

@@ -26,7 +26,7 @@ struct Reach {
 
 /// State of a session towards one store.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct StoreContact {
     /// `None` while no route leads to the store, or no broker of its cell is active.
     reach: Option<Reach>,
     /// Number that changes with `reach`.
@@ -35,7 +35,7 @@ pub(super) struct Link {
     credit_bytes: u64,
 }
 
-impl Link {
+impl StoreContact {
     /// Returns the number of the connection, if there is one.
     pub(super) fn era_in_reach(&self) -> Option<u64> {
         self.reach.map(|_| self.era)
@@ -49,7 +49,7 @@ impl Puller {
         if !self.stores.contains_key(&site.cloned()) {
             self.review_at(now);
         }
-        let link = self.stores.entry(site.cloned()).or_insert(Link { reach, era: self.era, credit_bytes: 0 });
+        let link = self.stores.entry(site.cloned()).or_insert(StoreContact { reach, era: self.era, credit_bytes: 0 });
         if link.reach == reach {
             return link.era;
         }

@@ -19,7 +19,7 @@ use super::super::path::Path;
 use super::super::reader;
 use super::super::writer::without_window;
 use crate::context::Context;
-use crate::edges::attach::queues::{Batch, TenantQueues};
+use crate::edges::attach::queues::{TenantQueues, Writes};
 use crate::edges::attach::{Admission, AttachPoint, AttachRefusal, Event};
 use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::net::congestion::Window;
@@ -135,7 +135,7 @@ pub(super) fn note(bridge: &Bridge, tenant: TenantKey, id: &TenantId, ended: &En
 }
 
 /// Opens the queue to a connection, because both ends accept the tenant's lanes.
-fn open(bridge: &Bridge, attached: &Attached, admission: &Admission) -> mpsc::Receiver<Batch> {
+fn open(bridge: &Bridge, attached: &Attached, admission: &Admission) -> mpsc::Receiver<Writes> {
     let Bridge { context, status, link, point } = bridge;
     let Attached { connection, under_tenant, tenant, id, .. } = attached;
     let since = context.clock.now();
@@ -158,7 +158,7 @@ async fn converse(
     attached: &Attached,
     control: &mut ControlStream,
     admission: &Admission,
-    opened: oneshot::Sender<mpsc::Receiver<Batch>>,
+    opened: oneshot::Sender<mpsc::Receiver<Writes>>,
 ) -> Ended {
     let mut changes = bridge.context.changes.subscribe();
     let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
@@ -198,7 +198,7 @@ async fn write(
     connection: &quinn::Connection,
     link: &Link,
     tenant: TenantKey,
-    opening: oneshot::Receiver<mpsc::Receiver<Batch>>,
+    opening: oneshot::Receiver<mpsc::Receiver<Writes>>,
 ) -> Ended {
     let Ok(mut batches) = opening.await else { return std::future::pending().await };
     let mut stream = match connection.open_uni().await {

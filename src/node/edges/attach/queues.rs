@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Writes that one connection receives together.
-pub(crate) type Batch = Vec<StreamWrite>;
+pub(crate) type Writes = Vec<StreamWrite>;
 
 /// Queues to the tenants' connections that are up.
 #[derive(Debug, Default)]
@@ -28,14 +28,14 @@ struct Inner {
 
 #[derive(Debug)]
 struct Queue {
-    batches: mpsc::Sender<Batch>,
+    batches: mpsc::Sender<Writes>,
     /// Ends the connection.
     cancel: CancellationToken,
 }
 
 impl TenantQueues {
     /// Opens the queue to a connection, and returns its receiving end. `cancel` ends the connection if the queue is full.
-    pub(crate) fn open(&self, link: &Link, tenant: TenantKey, cancel: CancellationToken) -> mpsc::Receiver<Batch> {
+    pub(crate) fn open(&self, link: &Link, tenant: TenantKey, cancel: CancellationToken) -> mpsc::Receiver<Writes> {
         let (sender, batches) = mpsc::channel(TENANT_BATCHES_MAX);
         {
             let mut inner = self.inner.lock();
@@ -65,7 +65,7 @@ impl TenantQueues {
 
     /// Sends the writes to the connections of their tenants. Writes for a connection that has just ended are lost.
     pub(crate) fn hand(&self, writes: Vec<StreamWrite>) {
-        let mut batches: Vec<(TenantKey, Batch)> = Vec::new();
+        let mut batches: Vec<(TenantKey, Writes)> = Vec::new();
         for write in writes {
             match batches.iter_mut().find(|(tenant, _)| *tenant == write.tenant) {
                 Some((_, batch)) => batch.push(write),

@@ -15,7 +15,7 @@ use glocal_core::time::Time;
 
 use super::{may_request, name_of};
 use crate::config::{StreamConfig, Transform};
-use crate::keeper::advisory::reason_text;
+use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, Target, done};
 use crate::protocol::{Request, Want, refusal};
 

@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
 
-use crate::keeper::answers::rewrite;
-use crate::keeper::directives::{Header, STALLED};
-use crate::keeper::headers::{without, without_sender, without_status};
+use crate::keeper::publishing::directives::{Header, STALLED};
+use crate::keeper::publishing::headers::{without, without_sender, without_status};
+use crate::keeper::requests::answers::rewrite;
 
 /// Beginnings of the headers of a message that has had its effects in another stream.
 const SPENT: [&str; 5] = ["Nats-Expected-", "Nats-Rollup", "Nats-Schedule", "Nats-Batch-", ACKS_HEADER];

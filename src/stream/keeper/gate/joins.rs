@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | roll-up, which is also the purge of a key | refused, unless the sender may purge the stream |
 //! | expected sequence of the subject | refused, unless the sender may read the subject |
-//! | message id | counts only for the name that the sender has used, see [`crate::keeper::duplicates`] |
+//! | message id | counts only for the name that the sender has used, see [`crate::keeper::publishing::duplicates`] |
 //! | roll-up in a mirror, also that of a marker | removed: a mirror knows no sender |
 //!
 //! An increment, a time to live and a batch concern only their own messages. Limits per subject are the choice of the stream's

@@ -11,9 +11,9 @@ use glocal_core::name::RawFilter;
 
 use super::{Admission, Payment, check_retained, check_write, headers, may_request, sees};
 use crate::config::literal;
-use crate::keeper::directives::{Directives, Header};
-use crate::keeper::headers::with_sender;
-use crate::keeper::search::check_subject;
+use crate::keeper::publishing::directives::{Directives, Header};
+use crate::keeper::publishing::headers::with_sender;
+use crate::keeper::reading::search::check_subject;
 use crate::keeper::{Keeper, Operation, Rights, StreamId};
 use crate::rows::Stored;
 

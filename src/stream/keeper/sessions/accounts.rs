@@ -9,7 +9,7 @@ use super::subscriptions::bytes_of;
 use super::unused::UnusedFilter;
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
-use crate::keeper::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 
 /// Returns the name in the key of a session: `<region>/<agent>`, or the uid of a certificate without these.
 pub(super) fn name_in_key(key: &str) -> &str {

@@ -1,4 +1,4 @@
-//! Audits the store of MQTT sessions and the ledger, see [`crate::keeper::audit`].
+//! Audits the store of MQTT sessions and the ledger, see [`crate::keeper::state::audit`].
 //!
 //! It loads a second store from the rows, as a start does, and compares the two. Then it recounts the queues from their entries, the
 //! indexes from the sessions, and the accounts from all of them.
@@ -14,8 +14,8 @@ use super::subscriptions::want_of;
 use super::unused::Unused;
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
-use crate::keeper::audit::{Findings, rows_of, rows_of_kind};
-use crate::keeper::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::state::audit::{Findings, rows_of, rows_of_kind};
 use crate::key::{Key, Kind};
 use crate::store::Row;
 

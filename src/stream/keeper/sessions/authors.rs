@@ -13,7 +13,7 @@ use glocal_core::time::UnixTime;
 
 use super::entry::{ForClient, ForPeer, Item};
 use super::queues::{Amount, Slot};
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::writers::writer_in;
 
 /// Estimated memory of a count, and of each author in it, in bytes.

@@ -11,7 +11,7 @@ use glocal_core::time::Time;
 
 use super::accounts::name_in_key;
 use super::{Number, Sessions};
-use crate::keeper::ledger::{AccountId, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress, StepError, done};
 
 /// Estimated memory of one packet id in a set, in bytes.

@@ -15,7 +15,7 @@ use super::Number;
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use crate::keeper::Keeper;
-use crate::keeper::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Duty {

@@ -14,8 +14,8 @@ use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId};
 use super::entry::{Audience, ForClient};
 use super::queues::Slot;
 use super::{Number, Sessions};
-use crate::keeper::headers::raw_value;
-use crate::keeper::ledger::{AccountId, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Resource};
+use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Keeper, MissingRows, Progress};
 
 /// Message for one client.

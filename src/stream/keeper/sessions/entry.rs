@@ -9,7 +9,7 @@ use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{Class, RawFilter};
 
 use crate::codec::{Read, Write as _};
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 
 /// Sessions that get a message, and the way in which they get it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use siphasher::sip::SipHasher13;
 use super::Number;
 use super::entry::{Want, WantChange};
 use super::unused::{Unused, UnusedFilter};
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 
 /// Estimated memory of one demand of a peer without its filter, in bytes.
 pub(super) const WANT_BYTES: u64 = 64;

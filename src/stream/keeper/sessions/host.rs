@@ -15,7 +15,7 @@ use glocal_core::time::Time;
 
 use super::Sessions;
 use super::peers::PEER_KEY;
-use crate::keeper::ledger::Resource;
+use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, StepError, Target};
 use crate::key::{Key, Kind};
 use crate::rows::Stored;

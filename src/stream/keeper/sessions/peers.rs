@@ -30,7 +30,7 @@ use super::filters::Demand;
 use super::queues::Slot;
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 
 mod last_values;
 mod offer;

@@ -16,7 +16,7 @@ use super::fan_out::FanOut;
 use super::stale::{Way, tagged};
 use super::table::{self, Outcome, Value, Write};
 use super::{Number, Sessions};
-use crate::keeper::answers::error_json;
+use crate::keeper::requests::answers::error_json;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
 use crate::rows::Stored;
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::Number;
 use super::authors::Authors;
 use crate::codec::{Read, Write as _};
-use crate::keeper::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::{Cache, Keeper, MissingRows, StepError};
 use crate::key::{Key, Kind};
 

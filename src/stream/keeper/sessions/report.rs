@@ -10,7 +10,7 @@ use glocal_core::name::SiteName;
 use super::accounts::name_in_key;
 use super::peers::Peer;
 use super::{Number, Sessions};
-use crate::keeper::ledger::{Account, AccountId, Resource};
+use crate::keeper::bounds::ledger::{Account, AccountId, Resource};
 use crate::keeper::{Keeper, Now};
 
 /// Figures of all sessions of one tenant at a store.

@@ -28,7 +28,7 @@ use super::scan::OwedValues;
 use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
 use crate::keeper::Keeper;
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::key::{Key, Kind};
 use crate::store::Row;
 

@@ -20,7 +20,7 @@ use super::entry::{Audience, Item};
 use super::table::{Search, Value};
 use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
 
 /// Payer of a scan, and its position among that payer's scans.

@@ -8,7 +8,7 @@ use glocal_core::name::RawFilter;
 use super::entry::{Item, Want, WantChange};
 use super::filters::{Holders, Own, Summary, filter_bytes};
 use super::{Number, Sessions};
-use crate::keeper::ledger::Resource;
+use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
 
 impl Sessions {

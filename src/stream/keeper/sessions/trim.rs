@@ -17,7 +17,7 @@ use super::authors::Authors;
 use super::entry::{ForClient, ForPeer, Item};
 use super::queues::{Amount, Found, Queue};
 use super::{Number, Sessions};
-use crate::keeper::ledger::{AccountId, Resource, fair_level};
+use crate::keeper::bounds::ledger::{AccountId, Resource, fair_level};
 use crate::keeper::writers::percent_of;
 use crate::keeper::{Keeper, MissingRows};
 

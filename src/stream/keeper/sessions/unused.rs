@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::name::RawFilter;
 
 use super::Number;
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 
 /// Filter without subscribers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,7 +23,7 @@ use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::table::{Outcome, Value};
 use super::{Number, Sessions, tolerate};
-use crate::keeper::ledger::AccountId;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
 
 impl Sessions {

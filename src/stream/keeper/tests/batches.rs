@@ -4,7 +4,7 @@ use super::aside::begin;
 use super::buckets::bucket;
 use super::hostile::Restricted;
 use super::*;
-use crate::keeper::headers::raw_value;
+use crate::keeper::publishing::headers::raw_value;
 
 /// Returns each message of an answer as `sequence/pending/previous`, and the status at its end.
 fn summary(answers: &[Answer]) -> String {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use glocal_core::jetstream::ApiError;
 
 use super::*;
-use crate::protocol::{Assembly, Batch, Mode, Reply, Request, Restart};
+use crate::protocol::{Assembly, CopyBatch, Mode, Reply, Request, Restart};
 
 /// Rights of a store, and of the creator of its copies. The creator lacks all names that begin with `denied`.
 #[derive(Clone, Default)]
@@ -106,7 +106,7 @@ impl Copier {
         count
     }
 
-    fn store(&mut self, batch: Batch) {
+    fn store(&mut self, batch: CopyBatch) {
         assert!(batch.number == self.request.number && batch.follows(self.request.position.as_ref()));
         self.restarts.extend(batch.restart);
         self.lag = batch.lag;

@@ -57,7 +57,7 @@ fn each_present_and_later_site_stores_and_the_home_collects() {
 }
 
 fn merged_with(config: Value, more: Value) -> Value {
-    super::super::answers::merged(config, more)
+    super::super::requests::answers::merged(config, more)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::copier::Copier;
 use super::devices::{Devices, Packet};
 use super::stores::{HOME, PLANT, Stores, origin, site};
 use super::*;
-use crate::protocol::{Batch, Message, Mode, Packer, Position, Request};
+use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
 
 /// Settings of the home and of the plant, in turn. The last change must switch a running copy on again.
 const SWITCHES: [[bool; 2]; 5] = [[true, true], [false, true], [true, false], [false, false], [true, true]];
@@ -63,7 +63,7 @@ fn flood(stores: &mut Stores, count: usize, change: impl Fn(&mut Vec<u8>)) -> (u
     let messages = vec![Message { seq: 1, ns: 1, subject: "r".into(), headers: Bytes::new(), payload }];
     let previous = Position::mark(position.as_ref());
     let position = Position { through: 1, ..Position::default() };
-    let batch = Batch { number, previous, position, messages, ..Batch::default() };
+    let batch = CopyBatch { number, previous, position, messages, ..CopyBatch::default() };
     let mut packed = batch.encode_with(Some(&mut Packer::default()), 1000).remove(0).to_vec();
     change(&mut packed);
 

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::devices::{Devices, Packet};
 use super::stores::{HOME, MILL, PLANT};
 use super::*;
-use crate::keeper::ledger::{AccountId, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Resource};
 
 /// Quota of each store. Queues and retained messages have a quarter each, and one writer a sixteenth.
 const QUOTA_BYTES: u64 = 400_000;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::stores::{Agent, HOME, MILL, PLANT, Stores, origin, site};
 use super::*;
-use crate::protocol::{Batch, Message, Position, Request};
+use crate::protocol::{CopyBatch, Message, Position, Request};
 
 /// Returns stores with the stream `R` at the plant, and its copy at the home.
 fn collecting(is_cold: bool, at_plant: Value, at_home: Value) -> Stores {
@@ -392,7 +392,8 @@ fn a_hostile_origin_stores_nothing_outside_the_filter_and_holds_bounded_memory()
         let messages = vec![Message { seq: 1, ns: 1, subject: subject.into(), headers: Bytes::new(), payload }];
         let previous = Position::mark(position.as_ref());
         let position = Position { through: 1, ..Position::default() };
-        let batch = Batch { number, previous, position, messages, ..Batch::default() }.encode(1 << 20).remove(0);
+        let batch =
+            CopyBatch { number, previous, position, messages, ..CopyBatch::default() }.encode(1 << 20).remove(0);
         let keeper = &mut stores.homes[HOME].keeper;
         keeper.memory_bytes_max = 4 << 20;
         (0..count).for_each(|_| keeper.copied(site(from).as_ref(), &asked.reply, b"", batch.clone()));

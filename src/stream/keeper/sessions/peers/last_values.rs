@@ -10,7 +10,7 @@ use super::super::queues::Slot;
 use super::super::{Number, Sessions};
 use super::Peer;
 use crate::keeper::Keeper;
-use crate::keeper::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::writers::pending_memory_bytes;
 
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ use super::super::entry::Item;
 use super::super::transit::Transit;
 use super::super::{Number, Sessions};
 use super::PEER_KEY;
-use super::wire::{Batch, Entry, Part, Request};
+use super::wire::{Entry, Part, PeerBatch, Request};
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
 use crate::protocol::Packed;
 
@@ -32,7 +32,7 @@ pub(super) struct Receiving {
     parts: u64,
     /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn, and with the
     /// time at which the peer has made it.
-    batches: VecDeque<(Batch, Option<Packed>, Time)>,
+    batches: VecDeque<(PeerBatch, Option<Packed>, Time)>,
     transit: Transit,
     /// Unpacked size of these batches, and size of the parts, in bytes.
     pub(super) bytes: u64,
@@ -76,7 +76,7 @@ impl Receiving {
         }
         self.parts = 0;
         let whole = Bytes::from(std::mem::take(&mut self.joined));
-        let batch = Batch::decode(&whole).filter(|batch| batch.after == self.expected)?;
+        let batch = PeerBatch::decode(&whole).filter(|batch| batch.after == self.expected)?;
         let packed =
             if part.is_packed { Some(Packed::parse(&batch.entries).filter(|_| self.takes_packed)?) } else { None };
         let entries_bytes = packed.as_ref().map_or(batch.entries.len() as u64, Packed::bytes);

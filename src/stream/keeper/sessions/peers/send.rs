@@ -16,7 +16,7 @@ use super::super::entry::{ForPeer, Item, Loss};
 use super::super::queues::Found;
 use super::super::{Number, Sessions};
 use super::is_peer;
-use super::wire::{Batch, Entry, Request};
+use super::wire::{Entry, PeerBatch, Request};
 use crate::keeper::{Address, Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
 use crate::protocol::Packer;
 
@@ -106,7 +106,7 @@ impl Sending {
         }
     }
 
-    fn transmit(&mut self, keeper: &mut Keeper, mut batch: Batch) {
+    fn transmit(&mut self, keeper: &mut Keeper, mut batch: PeerBatch) {
         keeper.cache.cost += batch.entries.len() as u64 / 8;
         let mut is_packed = false;
         if let Some(packer) = self.packer.as_mut().filter(|_| keeper.quota.compresses) {
@@ -273,7 +273,7 @@ impl Sessions {
             return Ok(Progress::Done(()));
         }
         let batch =
-            Batch { after: sending.position, until: until.unwrap_or(sending.position), entries: entries.into() };
+            PeerBatch { after: sending.position, until: until.unwrap_or(sending.position), entries: entries.into() };
         sending.position = batch.until;
         sending.lingers_until = now.plus_millis(COPY_LINGER_MS);
         // The rest of a backlog follows at once.

@@ -15,7 +15,7 @@ use super::super::scan::Pace;
 use super::super::{Number, Sessions};
 use super::last_values::ValuesAtSite;
 use super::wire::Entry;
-use crate::keeper::ledger::Resource;
+use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
 
 /// List of this store's demands on its way into a queue.

@@ -55,7 +55,7 @@ pub(super) struct Part {
 
 /// Entries of a queue, without a gap between `after` and `until` that the receiver must know of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Batch {
+pub(super) struct PeerBatch {
     pub(super) after: u64,
     pub(super) until: u64,
     /// See [`Entry`], or their [packed](crate::protocol::Packed) form.
@@ -119,7 +119,7 @@ impl Part {
     }
 }
 
-impl Batch {
+impl PeerBatch {
     /// Returns the encoded parts, each of at most `payload_bytes`.
     pub(super) fn split(&self, run: u64, is_packed: bool, sent_ms: Option<u64>, payload_bytes: usize) -> Vec<Vec<u8>> {
         let mut whole = Vec::with_capacity(20 + self.entries.len());

@@ -1,0 +1,78 @@
+//! The options that an MQTT client has chosen in its `CONNECT`, such as protocol version, keep-alive, session expiry and maximum packet
+//! size.
+
+use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_UNANSWERED_MAX};
+use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    pub(super) version: Version,
+    pub(super) is_v31: bool,
+    pub(super) is_bridge: bool,
+    /// Keep Alive in seconds; 0 for none.
+    pub(super) keep_alive: u16,
+    /// Time for which the session outlives the connection, within the broker's limit.
+    pub(super) expiry_seconds: u32,
+    /// That limit.
+    pub(super) expiry_seconds_max: u32,
+    /// Maximum number of deliveries that the client has not acknowledged.
+    pub(super) unanswered_max: usize,
+    pub(super) packet_bytes_max: usize,
+    /// True if acknowledgements may have a Reason String.
+    wants_problems: bool,
+}
+
+impl Terms {
+    /// Returns the default options.
+    pub(super) const fn unknown(version: Version) -> Self {
+        Self {
+            version,
+            is_v31: false,
+            is_bridge: false,
+            keep_alive: 0,
+            expiry_seconds: 0,
+            expiry_seconds_max: 0,
+            unanswered_max: MQTT_UNANSWERED_MAX as usize,
+            packet_bytes_max: usize::MAX,
+            wants_problems: true,
+        }
+    }
+
+    /// Reads the options of a `CONNECT`. A session store has its own limit for the life of a session.
+    pub(super) fn of(connect: &Connect<'_>, stored_seconds_max: Option<u32>) -> Self {
+        let expiry_seconds_max = stored_seconds_max.unwrap_or(MQTT_PARKED_SECONDS_MAX);
+        let number = |id| connect.properties.number(id);
+        let expiry_seconds = match connect.version {
+            Version::V3 if !connect.is_clean => u32::MAX,
+            _ => number(id::SESSION_EXPIRY).unwrap_or(0),
+        };
+        Self {
+            version: connect.version,
+            is_v31: connect.is_v31,
+            is_bridge: connect.is_bridge,
+            keep_alive: connect.keep_alive,
+            expiry_seconds: expiry_seconds.min(expiry_seconds_max),
+            expiry_seconds_max,
+            unanswered_max: number(id::RECEIVE_MAXIMUM).unwrap_or(u32::MAX).min(MQTT_UNANSWERED_MAX.into()) as usize,
+            packet_bytes_max: number(id::MAXIMUM_PACKET_SIZE).unwrap_or(u32::MAX) as usize,
+            wants_problems: number(id::REQUEST_PROBLEM_INFORMATION) != Some(0),
+        }
+    }
+
+    pub(super) const fn is_persistent(&self) -> bool {
+        self.expiry_seconds > 0
+    }
+
+    /// Returns the properties with a Reason String, if a packet with `other_bytes` in its payload has room for it.
+    pub(super) fn reason(&self, text: &str, other_bytes: usize) -> PropertyWriter {
+        /// Bytes of such a packet beside the text and the payload, at most.
+        const AROUND_BYTES: usize = 16;
+        let fits = text.len() + other_bytes + AROUND_BYTES <= self.packet_bytes_max;
+        encode::reason(if fits && !text.contains('\0') { text } else { "" })
+    }
+
+    /// Same as [`Self::reason`], for an acknowledgement.
+    pub(super) fn problem(&self, text: &str, other_bytes: usize) -> PropertyWriter {
+        self.reason(if self.wants_problems { text } else { "" }, other_bytes)
+    }
+}

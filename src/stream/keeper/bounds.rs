@@ -1,0 +1,8 @@
+//! Keeps a tenant within its limits of size, age, memory and rate, and reports what it uses.
+
+pub(super) mod budget;
+pub(super) mod expiry;
+pub(super) mod ledger;
+pub(super) mod retention;
+pub(super) mod survey;
+pub(super) mod usage;

@@ -1,0 +1,13 @@
+//! Delivers stored messages to consumers, and takes their acknowledgements.
+
+pub(super) mod acknowledge;
+pub(super) mod consumer;
+pub(super) mod dead;
+pub(super) mod deliver;
+pub(super) mod flow;
+pub(super) mod listeners;
+pub(super) mod pending;
+pub(super) mod priority;
+pub(super) mod pull;
+pub(super) mod push;
+pub(super) mod routes;

@@ -1,0 +1,308 @@
+//! Handles the JetStream acknowledgements with which workers finish, reject or extend the delivery of a message.
+//!
+//! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker that
+//! prefetches is always some deliveries behind, and would otherwise never finish anything. With a *fence*, an earlier delivery cannot
+//! even do that. The consumer's configuration or the header `Glocal-Tell: stale` asks for one.
+
+use bytes::Bytes;
+use glocal_core::jetstream::StatusLine;
+use glocal_core::jetstream::duration_ns;
+use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
+use glocal_core::name::Tokens;
+use glocal_core::site::{Addressed, home_form};
+
+use serde::Deserialize;
+
+use crate::config::{AckPolicy, Synced, read_json};
+use crate::keeper::publishing::headers::raw_value;
+use crate::keeper::requests::advisory::Event;
+use crate::keeper::{Address, Answer, ConsumerId, Finished, Keeper, Operation, Owner, Progress, StepError, done};
+use crate::rows::{Open, Phase};
+
+/// Body of an acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AckKind<'b> {
+    Done,
+    /// Done, with the request of a pull.
+    Next(&'b [u8]),
+    InProgress,
+    Retry {
+        delay_ns: u64,
+    },
+    Terminate {
+        reason: &'b [u8],
+    },
+}
+
+/// Delivery that the subject of an acknowledgement names.
+#[derive(Clone, Copy)]
+pub(in crate::keeper) struct Delivery {
+    pub(in crate::keeper) consumer: ConsumerId,
+    pub(in crate::keeper) seq: u64,
+    /// Number of the delivery, which is unique in the tenant.
+    pub(in crate::keeper) number: u64,
+    /// State of the message, if this is its latest delivery.
+    pub(in crate::keeper) latest: Option<Open>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Nak {
+    delay: u64,
+}
+
+impl<'b> AckKind<'b> {
+    fn parse(body: &'b [u8]) -> Option<Self> {
+        let body = body.trim_ascii();
+        let after = |ack_kind: &str| body.strip_prefix(ack_kind.as_bytes()).map(<[u8]>::trim_ascii);
+        if let Some(request) = after("+NXT") {
+            return Some(Self::Next(request));
+        }
+        if let Some(delay) = after("-NAK") {
+            return Some(Self::Retry { delay_ns: delay_ns(delay).unwrap_or(0) });
+        }
+        if let Some(reason) = after("+TERM") {
+            return Some(Self::Terminate { reason });
+        }
+        match body.split(|byte| *byte == b' ').next()? {
+            b"" | b"+ACK" | b"+OK" => Some(Self::Done),
+            b"+WPI" => Some(Self::InProgress),
+            _ => None,
+        }
+    }
+
+    const fn is_success(self) -> bool {
+        matches!(self, Self::Done | Self::Next(_))
+    }
+}
+
+/// Reads the delay of a `-NAK`: `{"delay":5000000000}` or `5s`.
+fn delay_ns(text: &[u8]) -> Option<u64> {
+    if text.starts_with(b"{") {
+        return read_json::<Nak>(text).ok().map(|nak| nak.delay);
+    }
+    duration_ns(std::str::from_utf8(text).ok()?)
+}
+
+impl Keeper {
+    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success. It gets a status
+    /// only if it has `Glocal-Tell: stale`, or if its subject names no consumer that takes acknowledgements from clients here.
+    pub(in crate::keeper) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
+        if !operation.rights.is_own() {
+            return Ok(Progress::Done(()));
+        }
+        let asks_for_fence =
+            raw_value(&operation.headers, "Glocal-Tell").is_some_and(|value| value.trim_ascii() == b"stale");
+        let delivery = self.delivery(&operation.subject);
+
+        let mut is_valid = false;
+        if let Some(delivery) = delivery
+            && let Some(ack_kind) = AckKind::parse(&operation.payload)
+        {
+            // Delivery numbers can be guessed.
+            self.check_reader(delivery.consumer, operation)?;
+            let consumer = self.catalog.consumer_mut(delivery.consumer)?;
+            consumer.used_at = self.now;
+            let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
+            is_valid = match delivery.latest {
+                Some(open) => {
+                    done!(self.answer_latest(delivery, open, ack_kind, is_fenced)?);
+                    true
+                }
+                None => done!(self.answer_earlier(delivery, ack_kind, is_fenced)?),
+            };
+            // The reply subject now belongs to the pull, so it gets no confirmation.
+            if is_valid && let AckKind::Next(request) = ack_kind {
+                self.pull(delivery.consumer, operation, request)?;
+                return Ok(Progress::Done(()));
+            }
+        }
+
+        if !is_valid {
+            self.catalog.stale_acknowledgements += 1;
+        }
+        let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
+        if is_valid {
+            self.output.answers.push(Answer::plain(to, Bytes::new()));
+        } else if asks_for_fence {
+            self.output.answers.push(Answer::status(to, StatusLine::StaleDelivery.line()).unordered());
+        } else if delivery.is_none() {
+            self.output.answers.push(Answer::no_responders(to, &operation.subject));
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`, or its form for this store.
+    pub(in crate::keeper) fn delivery(&self, subject: &str) -> Option<Delivery> {
+        // Another store may have a consumer with the same names.
+        if Addressed::parse(subject).is_some_and(|addressed| addressed.store != self.store_name()) {
+            return None;
+        }
+        let subject = home_form(subject);
+        // The tenth token is empty if the subject has no more than nine.
+        let mut tokens = Tokens::of(&subject);
+        let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
+        let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
+        let id = self.catalog.consumer_id(stream, consumer).ok().filter(|id| !self.is_of_copy(*id))?;
+        let seq = seq.parse().ok()?;
+        let number = number.parse().ok()?;
+        let open = self.catalog.consumer(id).ok()?.open().get(&seq).copied();
+        // An open message that no worker has got has the delivery number 0.
+        let latest = open.filter(|open| open.delivery == number && number != 0);
+        Some(Delivery { consumer: id, seq, number, latest })
+    }
+
+    /// Changes the state of a message for its latest delivery.
+    fn answer_latest(
+        &mut self,
+        delivery: Delivery,
+        open: Open,
+        ack_kind: AckKind<'_>,
+        is_fenced: bool,
+    ) -> Result<Progress, StepError> {
+        let Delivery { consumer: id, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(id)?;
+        match ack_kind {
+            AckKind::Done | AckKind::Next(_) => {
+                done!(self.succeed(delivery, is_fenced)?);
+                // The lease was over already, so the workers are behind, see `Consumer::grace_end`.
+                if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
+                    self.catalog.consumer_mut(id)?.late_at = Some(self.now);
+                }
+            }
+            // Only a redrive revives a message that was given up.
+            AckKind::InProgress | AckKind::Retry { .. } if !open.phase.is_active() => {}
+            AckKind::InProgress => {
+                let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now));
+                self.set_open(id, seq, Some(Open { phase, ..open }))?;
+            }
+            AckKind::Retry { delay_ns } => {
+                let due = self.now.plus_micros(delay_ns / 1000);
+                let phase = if delay_ns == 0 { Phase::Due } else { Phase::Delayed(due) };
+                self.retry(id, seq, Open { phase, ..open })?;
+                self.advise(Event::Retried, id, seq, open)?;
+            }
+            AckKind::Terminate { reason } => {
+                if consumer.row.config.dead_letter().is_some() {
+                    let reason = if reason.is_empty() { b"terminated" } else { reason };
+                    self.give_up(id, seq, open, reason)?;
+                } else {
+                    self.finish(id, seq)?;
+                }
+                self.remember(id, number)?;
+                self.advise(Event::Terminated { reason }, id, seq, open)?;
+            }
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Handles the answer to a delivery whose message was delivered again, or is not open. Returns false if it is invalid.
+    fn answer_earlier(
+        &mut self,
+        delivery: Delivery,
+        ack_kind: AckKind<'_>,
+        is_fenced: bool,
+    ) -> Result<Progress<bool>, StepError> {
+        let Delivery { consumer: id, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(id)?;
+        // An unfenced worker that repeats itself after a whole lease is late.
+        let is_repeated = self
+            .finished
+            .get(&number)
+            .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now));
+        if is_repeated || !consumer.acknowledges() {
+            // A fenced worker must not hear that it still has a finished message.
+            let finishes = ack_kind.is_success() || matches!(ack_kind, AckKind::Terminate { .. });
+            return Ok(Progress::Done(!is_fenced || finishes));
+        }
+
+        let was_issued = (1..=self.catalog.tenant.delivery).contains(&number);
+        if is_fenced || !was_issued {
+            return Ok(Progress::Done(false));
+        }
+        if ack_kind.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
+            done!(self.succeed(delivery, false)?);
+            self.catalog.consumer_mut(id)?.late_at = Some(self.now);
+            return Ok(Progress::Done(true));
+        }
+
+        // Nothing is left to do for a message that is done or has expired, and its worker must not wait for a timeout.
+        let is_closed = seq <= consumer.position.looked && !consumer.open().contains_key(&seq);
+        Ok(Progress::Done(is_closed))
+    }
+
+    /// Finishes a message if it is open. With the policy `all`, each lower sequence takes one step before that.
+    fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<Progress, StepError> {
+        let Delivery { consumer: id, seq, number, .. } = delivery;
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.row.config.ack_policy == AckPolicy::All {
+            // The cursor keeps later steps from passing the same uncovered messages again.
+            let cursor = self.job.as_ref().map_or(0, |job| job.cursor);
+            for (&lower, &open) in consumer.open().range(cursor..seq) {
+                self.cache.visit(1);
+                // With a fence, a message that was delivered again after this one belongs to its new worker.
+                let is_covered = if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
+                if is_covered {
+                    self.count_done(id, lower, open.delivery)?;
+                    self.job().cursor = lower;
+                    return Ok(Progress::More);
+                }
+            }
+        }
+        if let Some(&open) = consumer.open().get(&seq) {
+            let is_awaited = self.cache.is_awaited || consumer.row.config.synced() != Synced::Nothing;
+            self.count_done(id, seq, open.delivery)?;
+            self.cache.is_awaited &= is_awaited;
+        }
+        Ok(Progress::Done(()))
+    }
+
+    pub(in crate::keeper) fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
+        self.finish(id, seq)?;
+        self.catalog.tenant.acknowledged += 1;
+        self.remember(id, number)
+    }
+
+    /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.
+    fn remember(&mut self, id: ConsumerId, number: u64) -> Result<(), StepError> {
+        if number == 0 {
+            return Ok(());
+        }
+        let until = self.catalog.consumer(id)?.lease_end(1, self.now);
+        self.finished.insert(number, Finished { consumer: id, until });
+        if self.finished.len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max / 8 {
+            self.finished.pop_first();
+        }
+        self.agenda.wake(Owner::Tenant, self.now.plus_millis(ROW_CACHE_MS));
+        Ok(())
+    }
+
+    /// Ends a delivery without success. The message gets the state `open`, unless this was its last delivery.
+    pub(in crate::keeper) fn retry(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
+        if self.catalog.consumer(id)?.row.config.is_last(open.deliveries) {
+            return self.give_up(id, seq, open, b"too many deliveries");
+        }
+        self.set_open(id, seq, Some(open))
+    }
+
+    /// Ends the pulls of a requester that has gone. Cancels the delivery with the reply subject `reply`, and does not count it as an
+    /// attempt.
+    pub(crate) fn undelivered(&mut self, to: &Address, reply: &str) {
+        if !self.is_open() {
+            return;
+        }
+        self.lose_requester(to);
+        if let Some(Delivery { consumer: id, seq, latest: Some(open), .. }) = self.delivery(reply)
+            && matches!(open.phase, Phase::Leased(_))
+        {
+            let open = Open { deliveries: open.deliveries - 1, delivery: 0, phase: Phase::Due, ..open };
+            if self.set_open(id, seq, Some(open)).is_ok() {
+                self.catalog.tenant.delivered -= 1;
+            }
+            // A worker that leaves again and again must not get its messages free of charge.
+            if let Ok(consumer) = self.catalog.consumer_mut(id) {
+                consumer.replay_to(seq);
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Dead letters: messages that a consumer has given up, and the redrive that delivers them again.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;
+use serde_json::{Value, json};
+
+use crate::keeper::gate::Stop;
+use crate::keeper::publishing::directives::Header;
+use crate::keeper::publishing::messages::READ_AHEAD;
+use crate::keeper::publishing::room::Allowance;
+use crate::keeper::requests::advisory::{Event, reason_text};
+use crate::keeper::requests::answers::Page;
+use crate::keeper::steps::job::Scope;
+use crate::keeper::{ConsumerId, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::rows::{Entry, Open, Phase};
+
+impl Keeper {
+    /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
+    pub(in crate::keeper) fn give_up(
+        &mut self,
+        id: ConsumerId,
+        seq: u64,
+        open: Open,
+        reason: &[u8],
+    ) -> Result<(), StepError> {
+        let is_new = open.phase != Phase::Dead;
+        match self.move_to_dead_letters(id, seq, open, reason) {
+            Err(StepError::Refused(_)) if is_new => {
+                self.set_open(id, seq, Some(Open { phase: Phase::Dead, ..open }))?;
+                self.advise(Event::GivenUp, id, seq, open)?;
+            }
+            Err(StepError::Refused(_)) => {}
+            Err(error) => return Err(error),
+            Ok(()) => self.catalog.consumer_mut(id)?.letters += 1,
+        }
+        if is_new {
+            self.catalog.consumer_mut(id)?.gave_up_at = Some(self.now);
+            self.catalog.tenant.dead += 1;
+        }
+        Ok(())
+    }
+
+    fn move_to_dead_letters(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
+        let config = &self.catalog.consumer(id)?.row.config;
+        config.dead_letter().ok_or_else(ApiError::stream_not_found)?;
+        let consumer = config.name.clone();
+        let stream = self.catalog.stream(id.stream)?.row.config.name.clone();
+        let message = self.message(id.stream, seq, 1)?;
+        let subject = message.subject().clone();
+        let facts = [
+            (Header::DeadSubject.name(), &*subject),
+            (Header::DeadStream.name(), &stream),
+            ("Glocal-Dead-Consumer", &consumer),
+            ("Glocal-Dead-Sequence", &seq.to_string()),
+            ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
+            ("Glocal-Dead-Reason", &reason_text(reason)),
+        ];
+        // A step that misses a row after the copy would be repeated, and store the letter twice.
+        let is_deleted = self.prepare_finish(id, seq)?;
+        let letter = self.admit_letter(id, message, &facts, !is_deleted)?;
+
+        // Letters may exceed the quota a little, so that a full tenant can still get rid of failed messages.
+        self.check_room(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
+        self.append(&letter, Entry::default())?;
+        self.note_moved(letter.stream());
+        self.finish(id, seq)
+    }
+
+    pub(in crate::keeper) fn list_dead(&mut self, id: ConsumerId, offset: usize) -> Result<Value, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let item =
+            |seq: &u64| json!({ "seq": seq, "deliveries": consumer.open().get(seq).map(|open| open.deliveries) });
+        let dead = &consumer.phases.dead;
+        self.cache.visit(dead.len());
+        Ok(self.page("messages", Page { total: dead.len(), offset, limit: 1024 }, dead.iter().skip(offset).map(item)))
+    }
+
+    /// Makes the dead messages of a consumer due, one in each step. Their deliveries are counted from 1 again.
+    pub(in crate::keeper) fn redrive_dead(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let first = consumer.phases.dead.first().and_then(|seq| consumer.open().get_key_value(seq));
+        let Some((&seq, dead)) = first else { return Ok(Progress::Done(json!({ "redriven": self.job().done }))) };
+        let revived = consumer.undelivered(dead.order);
+        self.set_open(id, seq, Some(revived))?;
+        self.catalog.consumer_mut(id)?.replay_to(seq);
+        self.job().done += 1;
+        Ok(Progress::More)
+    }
+
+    /// Moves the dead letters of a stream back to their subjects, one in each step. Other messages stay.
+    ///
+    /// A letter that is refused stays, too, and holds up no later one. The answer is then the first refusal.
+    pub(in crate::keeper) fn redrive_letters(
+        &mut self,
+        name: &str,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        // Letters that fail again during the redrive lie beyond its scope, so it ends.
+        let Scope { stream, last } = self.scope(name)?;
+        let cursor = self.job().cursor;
+        self.job().may_step_aside = true;
+        if self.catalog.stream(stream)?.row.config.deny_delete {
+            return Err(ApiError::cannot_delete().into());
+        }
+        let seq = match self.entries(stream, cursor)?.first() {
+            Some(entry) if entry.seq <= last => entry.seq,
+            _ => return self.end_redrive().map(Progress::Done),
+        };
+
+        match self.redrive_letter(stream, seq, &*operation.rights) {
+            Ok(progress) => done!(progress),
+            Err(StepError::Refused(error)) => _ = self.job().refusal.get_or_insert(error),
+            Err(missing) => return Err(missing),
+        }
+        self.job().cursor = seq + 1;
+        Ok(Progress::More)
+    }
+
+    fn redrive_letter(&mut self, stream: StreamId, seq: u64, rights: &dyn Rights) -> Result<Progress, StepError> {
+        let letter = self.message(stream, seq, READ_AHEAD)?;
+        let admission = match self.admit_redriven(stream, seq, letter, rights) {
+            Ok(Some(admission)) => admission,
+            Ok(None) => return Ok(Progress::Done(())),
+            Err(Stop::Refused(error)) => return Err(error.into()),
+            Err(Stop::Waits(until)) => return self.pause_until(until),
+        };
+        let target = admission.stream();
+        // The limits of the target must see the effects of the letter before this one.
+        done!(self.settle(target)?);
+        // The message is smaller than its letter, so the quota does not apply.
+        self.check_room(target, admission.message(), Allowance::credit(u64::MAX))?;
+        self.prepare_removal(stream, seq)?;
+        self.append(&admission, Entry::default())?;
+        self.note_moved(target);
+        self.remove(stream, seq)?;
+        self.job().done += 1;
+        Ok(Progress::Done(()))
+    }
+
+    fn end_redrive(&mut self) -> Result<Value, StepError> {
+        let job = self.job();
+        match job.refusal.take() {
+            None => Ok(json!({ "redriven": job.done })),
+            Some(error) if job.done == 0 => Err(error.into()),
+            Some(error) => {
+                let description = format!("{} (other letters were redriven: {})", error.description, job.done);
+                Err(ApiError { description, ..error }.into())
+            }
+        }
+    }
+}

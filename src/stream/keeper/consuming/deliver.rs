@@ -1,0 +1,379 @@
+//! Delivers a consumer's messages to waiting pull requests. It also redelivers a message when its *lease*, the time that a worker has
+//! to acknowledge it, has expired.
+
+use glocal_core::jetstream::{ErrorKind, StatusLine};
+use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
+use glocal_core::time::Time;
+
+use super::priority::{Choice, PIN_HEADER, pin_text};
+use super::pull::{Pull, Pulls};
+use crate::config::{AckPolicy, PriorityPolicy, Synced};
+use crate::keeper::publishing::messages::READ_AHEAD;
+use crate::keeper::requests::answers::rewrite;
+use crate::keeper::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
+use crate::rows::{Open, Phase};
+
+/// Reason why a consumer delivers nothing now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum IdleReason {
+    /// It has no pull, has no message that it may deliver, or is paused.
+    Idle,
+    /// It has a message, but each pull waits for credit or for a congested broker.
+    Blocked,
+    /// It has a message that waits for the tenant's rate limit.
+    Paced,
+}
+
+/// Message that a consumer delivers next.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    seq: u64,
+    /// State before the delivery.
+    open: Open,
+}
+
+impl Keeper {
+    /// Makes one step of a consumer's work. When all is done, returns the time of the next work.
+    pub(in crate::keeper) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        if self.is_of_copy(id) {
+            return self.maintain_copy(id);
+        }
+        let now = self.now;
+        let Ok(consumer) = self.catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
+        // A pull counts as use until its end, so this comes before the expiry.
+        if !consumer.pulls.queue.is_empty() {
+            consumer.used_at = now;
+        }
+        let visited = consumer.pulls.expire(now, &consumer.position, &mut self.budget, &mut self.output);
+        self.cache.visit(visited);
+        let pause_ns = consumer.row.config.pause_ns();
+        let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
+
+        self.beat(id)?;
+        self.expire_pin(id)?;
+
+        // Leases end first, so that their messages are delivered before new ones.
+        let paid_at = Some(self.catalog.consumer(id)?.failures_paid_at).filter(|time| *time > now);
+        if paid_at.is_none() {
+            done!(self.end_wait(id)?);
+        }
+        done!(self.choose_again(id)?);
+        self.catalog.recount(id);
+        let idle_reason = if resumes_at.is_some() { IdleReason::Idle } else { done!(self.feed(id)?) };
+
+        let has_memory = self.has_memory();
+        let consumer = self.catalog.consumer_mut(id)?;
+        match idle_reason {
+            // Pulls with `no_wait` stay, because "no messages" would be wrong.
+            IdleReason::Blocked => {
+                self.agenda.blocked.insert(id);
+            }
+            IdleReason::Paced => {
+                let visited = consumer.pulls.limit_no_wait(now.plus_millis(PACED_PULL_MS_MAX));
+                self.cache.visit(visited);
+            }
+            IdleReason::Idle => {
+                let visited = consumer.pulls.end_no_wait(&mut self.output);
+                self.cache.visit(visited);
+            }
+        }
+
+        done!(self.look_ahead(id)?);
+
+        let consumer = self.catalog.consumer_mut(id)?;
+        let config = &consumer.row.config;
+        let has_pulls = !consumer.pulls.queue.is_empty();
+        // A worker may be busy with pulled messages, but a push consumer without listeners has no worker.
+        let has_workers = has_pulls || (!config.is_push() && !consumer.phases.waiting.is_empty());
+        let is_unused = config.is_ephemeral() && !has_workers && resumes_at.is_none();
+        let ends_at = is_unused.then(|| consumer.used_at.plus_micros(config.inactive_threshold / 1000));
+        if ends_at.is_some_and(|time| time <= now) {
+            self.delete_consumer(id)?;
+            return Ok(Progress::Done(None));
+        }
+        if !has_pulls {
+            // This frees the memory of the empty queue.
+            consumer.pulls = Pulls::default();
+        }
+
+        // Nothing wakes the consumer when others free memory.
+        let retries_at = (has_pulls && !has_memory).then(|| now.plus_millis(STREAM_RETRY_MS));
+        let lease_end = match consumer.phases.waiting.first() {
+            Some(_) if paid_at.is_some() => paid_at,
+            // A lease that is over waits for earlier operations.
+            Some(&(end, _)) if end <= now => Some(now.plus_millis(LEASE_MS_MIN)),
+            Some(&(end, _)) => Some(end),
+            None => None,
+        };
+        let repeats_at = paid_at.or((idle_reason == IdleReason::Paced).then_some(consumer.repeats_at));
+        let pulls = &consumer.pulls;
+        let pin_end = consumer.pin.as_ref().map(|pin| pin.until);
+        let times = [
+            pin_end,
+            resumes_at,
+            ends_at,
+            retries_at,
+            repeats_at,
+            lease_end,
+            pulls.wakes_at,
+            pulls.signals.heartbeat_at,
+        ];
+        self.catalog.recount(id);
+        Ok(Progress::Done(times.into_iter().flatten().min()))
+    }
+
+    /// Ends the leases and delays that are over, one in each step.
+    fn end_wait(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let Some(&(end, seq)) = consumer.phases.waiting.first() else { return Ok(Progress::Done(())) };
+        // An acknowledgement that has arrived in time may still be in the queue.
+        if end > self.undecided_since.unwrap_or(self.now) {
+            return Ok(Progress::Done(()));
+        }
+        let Some(&open) = consumer.open().get(&seq) else { return Ok(Progress::Done(())) };
+
+        match consumer.grace_end(open) {
+            // Rows do not have the ends of leases, so this change needs no commit.
+            Some(end) if end > self.now => {
+                self.catalog.consumer_mut(id)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
+            }
+            _ => self.retry(id, seq, Open { phase: Phase::Due, ..open })?,
+        }
+        Ok(Progress::More)
+    }
+
+    /// Serves the waiting pulls, with one message in each step.
+    fn feed(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
+        if self.catalog.consumer(id)?.pulls.queue.is_empty() {
+            return Ok(Progress::Done(IdleReason::Idle));
+        }
+        match self.serve_next(id) {
+            // Only the first pull ends. The next one may have other rights.
+            Err(StepError::Refused(error)) => {
+                self.end_pull(id, error.is(ErrorKind::NotPermitted), |pull| pull.refuse(&error))?;
+                Ok(Progress::More)
+            }
+            result => result,
+        }
+    }
+
+    /// Gives the next message to the first pull that may get one.
+    fn serve_next(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
+        let Some(candidate) = done!(self.next_message(id)?) else { return Ok(Progress::Done(IdleReason::Idle)) };
+        let Some(candidate) = done!(self.within_rates(id, candidate)?) else {
+            return Ok(Progress::Done(IdleReason::Paced));
+        };
+        done!(self.expire_before_delivery(id.stream, candidate.seq)?);
+        let consumer = self.catalog.consumer_mut(id)?;
+        if consumer.is_stalled(&self.flow) {
+            return Ok(Progress::Done(IdleReason::Blocked));
+        }
+        let choice = consumer.choose_pull(&self.flow);
+        let pulls = &mut consumer.pulls.queue;
+        self.cache.visit(match (choice, consumer.row.config.priority_policy) {
+            (Choice::Serve(first), PriorityPolicy::None) => first,
+            _ => pulls.len(),
+        });
+        match choice {
+            Choice::Serve(first) => {
+                if consumer.row.config.priority_policy == PriorityPolicy::Prioritized {
+                    // The other pulls keep their order, which decides among those of one priority.
+                    (0..first).rev().for_each(|index| pulls.swap(index, index + 1));
+                } else {
+                    // The blocked pulls go to the back, so that the next delivery need not pass them again.
+                    pulls.rotate_left(first);
+                }
+                self.deliver(id, candidate)?;
+            }
+            Choice::Reject(index) => {
+                self.output.answers.extend(pulls.remove(index).map(|pull| pull.end(StatusLine::WrongPin)));
+            }
+            Choice::Blocked => return Ok(Progress::Done(IdleReason::Blocked)),
+            Choice::Nobody => return Ok(Progress::Done(IdleReason::Idle)),
+        }
+        Ok(Progress::More)
+    }
+
+    /// Returns the candidate if the tenant's rates allow its delivery. Otherwise returns a new message that can overtake it.
+    fn within_rates(&mut self, id: ConsumerId, candidate: Candidate) -> Result<Progress<Option<Candidate>>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.failures_paid_at > self.now {
+            return Ok(Progress::Done(None));
+        }
+        if consumer.repeats_at <= self.now || !consumer.is_repeat(candidate.seq, candidate.open) {
+            return Ok(Progress::Done(Some(candidate)));
+        }
+        // With the policy `all`, the acknowledgement of a later message would finish the waiting one.
+        if consumer.row.config.ack_policy != AckPolicy::Explicit {
+            return Ok(Progress::Done(None));
+        }
+        let new = done!(self.next_new_message(id)?);
+        let consumer = self.catalog.consumer(id)?;
+        Ok(Progress::Done(new.filter(|new| !consumer.is_repeat(new.seq, new.open))))
+    }
+
+    /// Finds the next message of a consumer: first those that are due again, then new ones.
+    fn next_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let config = &consumer.row.config;
+        let phases = &consumer.phases;
+        let waiting = phases.waiting.len() as u64;
+        if let Some(&seq) = phases.due.first()
+            && let Some(&open) = consumer.open().get(&seq)
+        {
+            // An update may have lowered `max_deliver`.
+            if config.is_last(open.deliveries) {
+                self.retry(id, seq, open)?;
+                return Ok(Progress::More);
+            }
+            // A message that was delivered before counts as unacknowledged already.
+            if open.deliveries == 0 && waiting >= config.max_ack_pending.unsigned_abs() {
+                return Ok(Progress::Done(None));
+            }
+            return Ok(Progress::Done(Some(Candidate { seq, open })));
+        }
+        self.next_new_message(id)
+    }
+
+    /// Finds the first message that is not open, if the consumer has room for it.
+    fn next_new_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let config = &consumer.row.config;
+        let phases = &consumer.phases;
+        let active = (phases.waiting.len() + phases.due.len()) as u64;
+        // Without memory, each consumer still makes progress with one message at a time.
+        let active_max = if self.has_memory() { config.max_ack_pending.unsigned_abs() } else { 1 };
+        let is_full = active >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
+        let has_new = consumer.position.pending > 0 || !consumer.chosen.sequences.is_empty();
+        if !has_new || (is_full && consumer.acknowledges()) {
+            return Ok(Progress::Done(None));
+        }
+
+        let Some(entry) = done!(self.next_match(id)?) else { return Ok(Progress::Done(None)) };
+        let consumer = self.catalog.consumer(id)?;
+        let order = self.catalog.order(&consumer.row.config, &entry.subject);
+        let seq = entry.seq;
+        let open = Open { deliveries: 0, delivery: 0, order, phase: Phase::Held };
+        if consumer.must_hold(order) {
+            // The consumer passes the message, so that a busy subject does not block the others.
+            self.set_open(id, seq, Some(open))?;
+            return Ok(Progress::More);
+        }
+        Ok(Progress::Done(Some(Candidate { seq, open })))
+    }
+
+    /// Gives a message to the first pull.
+    fn deliver(&mut self, id: ConsumerId, Candidate { seq, open }: Candidate) -> Result<(), StepError> {
+        let consumer = self.catalog.consumer(id)?;
+        let acknowledges = consumer.acknowledges();
+        // New messages are read in sequence, and repeated ones lie anywhere.
+        let ahead = if seq >= consumer.next_new() { READ_AHEAD } else { 1 };
+        let mut message = match self.message(id.stream, seq, ahead) {
+            Err(StepError::Refused(_)) => return self.pass_over_damaged(id, seq, open),
+            result => result?,
+        };
+        // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first change.
+        let is_deleted = !acknowledges && self.prepare_finish(id, seq)?;
+
+        let consumer = self.catalog.consumer(id)?;
+        let Some(to) = consumer.pulls.queue.front().map(|pull| pull.to.clone()) else { return Ok(()) };
+        let mut headers = message.headers().clone();
+        if consumer.row.config.headers_only {
+            headers = rewrite(&headers, &[("Nats-Msg-Size", &message.payload_bytes().to_string())], &[]);
+            message.drop_payload();
+        }
+        let pin = self.next_pin(consumer);
+        if let Some(pin) = pin {
+            headers = rewrite(&headers, &[(PIN_HEADER, &pin_text(pin))], &[]);
+        }
+
+        let deliveries = open.deliveries.saturating_add(1);
+        // A number that can be acknowledged must never repeat in the tenant, see `Consumer::late_floor`.
+        let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
+        let pending = if open.deliveries == 0 { consumer.pending() - 1 } else { consumer.pending() };
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let name = &consumer.row.config.name;
+        let reply = acknowledgement_subject(stream, name, [deliveries.into(), seq, delivery, message.ns(), pending]);
+        // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
+        let reply = if acknowledges { self.own_form(reply) } else { reply };
+        let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
+        let Some(message) = self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open))? else {
+            return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));
+        };
+        let target = Target::Requester { to, shown: Some(message.subject) };
+        self.output.answers.push(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
+
+        let consumer = self.catalog.consumer(id)?;
+        let is_awaited = self.cache.is_awaited || consumer.row.config.synced() == Synced::All;
+        if acknowledges {
+            let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
+            self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
+            self.catalog.tenant.delivery = delivery;
+        } else {
+            self.set_open(id, seq, None)?;
+        }
+        self.catalog.tenant.delivered += 1;
+        if let Some(pin) = pin {
+            self.pin(id, pin)?;
+        }
+        let consumer = self.catalog.consumer_mut(id)?;
+        if open.deliveries > 0 {
+            consumer.retried_at = Some(self.now);
+        }
+        consumer.pulls.serve(bytes, self.now);
+        let position = consumer.position_mut(&mut self.cache);
+        position.delivery = delivery;
+        position.delivered = position.delivered.max(seq);
+        self.after_push(id, bytes)?;
+        if is_deleted {
+            self.remove(id.stream, seq)?;
+        }
+        self.cache.is_awaited &= is_awaited;
+        Ok(())
+    }
+
+    /// Changes a message at a consumer, or closes it with `None`. The message is open, or the consumer's next new one.
+    pub(in crate::keeper) fn set_open(
+        &mut self,
+        id: ConsumerId,
+        seq: u64,
+        open: Option<Open>,
+    ) -> Result<(), StepError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        if seq > consumer.position.looked {
+            let position = consumer.position_mut(&mut self.cache);
+            position.looked = seq;
+            position.pending = self.cache.lowered(position.pending, 1);
+        }
+        consumer.set(seq, open, &mut self.cache);
+        self.agenda.wake(Owner::Consumer(id), self.now);
+        Ok(())
+    }
+
+    /// Ends the first waiting pull with a status, or unbinds the first listener.
+    fn end_pull(
+        &mut self,
+        id: ConsumerId,
+        is_forbidden: bool,
+        status: impl FnOnce(&Pull) -> Answer,
+    ) -> Result<(), StepError> {
+        let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
+        if self.push_config(id).is_some() {
+            self.note_unbound(id, &pull, is_forbidden);
+        } else {
+            self.output.answers.push(status(&pull));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the short form of a delivery's reply subject.
+fn acknowledgement_subject(stream: &str, consumer: &str, numbers: [u64; 5]) -> String {
+    let mut subject = String::with_capacity(stream.len() + consumer.len() + 72);
+    subject.extend(["$JS.ACK.", stream, ".", consumer]);
+    for number in numbers {
+        subject.push('.');
+        subject.push_str(itoa::Buffer::new().format(number));
+    }
+    subject
+}

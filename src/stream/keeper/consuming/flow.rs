@@ -1,0 +1,227 @@
+//! Applies credit-based flow control to the deliveries from consumers to a client's session. It also handles the other control
+//! messages that the client's broker sends about its pull requests.
+//!
+//! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends a
+//! session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release have no window.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, LEAVE_SUBJECT, LISTEN_SUBJECT};
+use glocal_core::jetstream::StatusLine;
+use glocal_core::limits::WINDOW_IDLE_MS;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::time::Time;
+
+use super::pull::Pull;
+use crate::keeper::{Address, Keeper, Operation, Owner};
+
+/// Session of a client, as in its [`Address`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::keeper) struct Session {
+    origin: BrokerIndex,
+    token: u64,
+}
+
+impl Session {
+    pub(in crate::keeper) const fn of(address: &Address) -> Self {
+        Self { origin: address.origin, token: address.token }
+    }
+}
+
+/// Deliveries to one session for which there is no credit yet.
+#[derive(Debug)]
+struct UnderWay {
+    bytes: u64,
+    /// Window of the pull that was served last.
+    window_bytes: u64,
+    /// Time at which the count is given up, because credit may have been lost.
+    forgets_at: Time,
+}
+
+/// Obstacles to deliveries, and pulls that must end.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Flow {
+    sessions: BTreeMap<Session, UnderWay>,
+    /// Brokers that cannot take deliveries now.
+    congested: BTreeSet<BrokerIndex>,
+    /// Requesters that have gone. Their pulls end without a status.
+    gone: BTreeSet<Address>,
+    /// Brokers that have lost their route or have restarted.
+    lost: BTreeSet<BrokerIndex>,
+    /// Sessions that have read nothing of a full window for a long time.
+    stalled: BTreeSet<Session>,
+}
+
+impl Flow {
+    /// Returns true if a pull may get a message now.
+    pub(in crate::keeper) fn admits(&self, pull: &Pull) -> bool {
+        let under_way = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
+        // The last message may exceed the window. Otherwise one that is larger than the window could never be sent.
+        !self.is_congested(pull.to.origin) && pull.window_bytes.is_none_or(|window| under_way < window)
+    }
+
+    /// Returns true if a broker cannot take deliveries now.
+    pub(in crate::keeper) fn is_congested(&self, origin: BrokerIndex) -> bool {
+        self.congested.contains(&origin)
+    }
+
+    /// Makes the next step end the pulls and listeners of an address, without a status.
+    pub(in crate::keeper) fn lose(&mut self, to: Address) {
+        self.gone.insert(to);
+    }
+
+    /// Counts a delivery of `bytes` bytes against the window of a pull's session.
+    pub(in crate::keeper) fn send(&mut self, pull: &Pull, bytes: u64, now: Time) {
+        let Some(window_bytes) = pull.window_bytes else { return };
+        let session = Session::of(&pull.to);
+        let before = self.sessions.get(&session).map_or(0, |under_way| under_way.bytes);
+        let bytes = before + glocal_core::home::window_bytes(bytes);
+        self.sessions.insert(session, UnderWay { bytes, window_bytes, forgets_at: now.plus_millis(WINDOW_IDLE_MS) });
+    }
+
+    /// Forgets what was sent, after a failed commit has lost deliveries.
+    pub(in crate::keeper) fn forget_windows(&mut self) {
+        self.sessions.clear();
+    }
+
+    /// Returns true if the next step must end pulls.
+    pub(in crate::keeper) fn ends_pulls(&self) -> bool {
+        !self.gone.is_empty() || !self.lost.is_empty() || !self.stalled.is_empty()
+    }
+
+    /// Returns the number of sessions with a count.
+    pub(in crate::keeper) fn len(&self) -> usize {
+        self.sessions.len()
+    }
+}
+
+impl Keeper {
+    /// Handles a message under `$JS.FC.`. Those of a broker concern only the session that has sent them, so they need no permission.
+    pub(in crate::keeper) fn control_flow(&mut self, operation: &Operation) {
+        let ended = operation.subject.strip_prefix(END_PREFIX);
+        match (&*operation.subject, &operation.reply, ended) {
+            (CREDIT_SUBJECT, Some(from), _) => {
+                let bytes = std::str::from_utf8(&operation.payload).ok().and_then(|text| text.parse().ok());
+                self.credit(Session::of(from), bytes.unwrap_or(0));
+            }
+            (LISTEN_SUBJECT, ..) => self.listen(operation),
+            (LEAVE_SUBJECT, ..) => self.leave(operation),
+            (_, Some(from), Some(names)) => self.end_pulls_of(from, names),
+            // A client's answer to flow control has no reply subject. So it gets here even if its stream has the name `END`, and
+            // nobody waits for a refusal.
+            _ => drop(self.take_answer(operation)),
+        }
+    }
+
+    fn credit(&mut self, session: Session, bytes: u64) {
+        let Some(under_way) = self.flow.sessions.get_mut(&session) else { return };
+        // Credit can arrive for deliveries whose count was forgotten.
+        under_way.bytes = under_way.bytes.saturating_sub(bytes);
+        under_way.forgets_at = self.now.plus_millis(WINDOW_IDLE_MS);
+        self.wake_blocked();
+    }
+
+    /// Ends the pulls with one reply subject at the consumer `<stream>.<consumer>`.
+    fn end_pulls_of(&mut self, from: &Address, names: &str) {
+        let Some((stream, consumer)) = names.split_once('.') else { return };
+        let Ok(id) = self.catalog.consumer_id(stream, consumer) else { return };
+        let Some(consumer) = self.catalog.consumer_mut(id).ok().filter(|consumer| !consumer.row.config.is_push())
+        else {
+            return;
+        };
+        let before = consumer.pulls.queue.len();
+        self.cache.visit(before);
+        consumer.pulls.queue.retain(|pull| pull.to != *from);
+        if consumer.pulls.queue.len() < before {
+            consumer.used_at = self.now;
+            self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+        }
+    }
+
+    /// Stops or resumes deliveries to a broker.
+    pub(crate) fn set_congested(&mut self, origin: BrokerIndex, is_congested: bool) {
+        if is_congested {
+            self.flow.congested.insert(origin);
+        } else if self.flow.congested.remove(&origin) {
+            self.wake_blocked();
+        }
+    }
+
+    /// Makes the next step end the pulls from a lost broker. Their statuses arrive only if the broker is back soon.
+    pub(crate) fn lose_origin(&mut self, origin: BrokerIndex) {
+        self.flow.lost.insert(origin);
+    }
+
+    /// Makes the next step end the pulls of a requester that has not received a delivery.
+    pub(in crate::keeper) fn lose_requester(&mut self, to: &Address) {
+        self.flow.lose(to.clone());
+        // No credit comes for that delivery.
+        if self.flow.sessions.remove(&Session::of(to)).is_some() {
+            self.wake_blocked();
+        }
+    }
+
+    fn wake_blocked(&mut self) {
+        self.cache.visit(self.agenda.blocked.len());
+        for id in std::mem::take(&mut self.agenda.blocked) {
+            self.agenda.wake(Owner::Consumer(id), self.now);
+        }
+    }
+
+    /// Forgets the counts of idle sessions, and ends their pulls if their windows were full. Returns the time of the next call.
+    pub(in crate::keeper) fn forget_idle_windows(&mut self) -> Option<Time> {
+        let Flow { sessions, stalled, .. } = &mut self.flow;
+        self.cache.visit(sessions.len());
+        sessions.retain(|session, under_way| {
+            let is_idle = under_way.forgets_at <= self.now;
+            if is_idle && under_way.bytes >= under_way.window_bytes {
+                stalled.insert(*session);
+            }
+            !is_idle
+        });
+        sessions.values().map(|under_way| under_way.forgets_at).min()
+    }
+
+    /// Ends the pulls of requesters, brokers and sessions that take no deliveries any more.
+    pub(in crate::keeper) fn end_dead_pulls(&mut self) {
+        if !self.flow.ends_pulls() {
+            return;
+        }
+        let gone = std::mem::take(&mut self.flow.gone);
+        let lost = std::mem::take(&mut self.flow.lost);
+        let stalled = std::mem::take(&mut self.flow.stalled);
+        self.flow.sessions.retain(|session, _| !lost.contains(&session.origin));
+        self.listeners.forget(|to| lost.contains(&to.origin) || gone.contains(to));
+        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls + self.flow.len() + self.listeners.len());
+        if !stalled.is_empty() {
+            // Their listeners stay, and have a new window.
+            self.wake_blocked();
+        }
+
+        for consumer in self.catalog.consumers.values_mut() {
+            // A copy asks again when it has a new route, or after a silence.
+            if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
+                if run.is_metered() {
+                    // That silence would be long.
+                    self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+                }
+                // Its next step frees the charge for the run.
+                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+            }
+            let before = consumer.pulls.queue.len();
+            let is_push = consumer.row.config.is_push();
+            consumer.pulls.queue.retain(|pull| {
+                let is_lost = lost.contains(&pull.to.origin);
+                let is_told = !is_push && (is_lost || stalled.contains(&Session::of(&pull.to)));
+                if is_told {
+                    self.output.answers.push(pull.end(StatusLine::RequestTimeout));
+                }
+                !is_told && !is_lost && !gone.contains(&pull.to)
+            });
+            if consumer.pulls.queue.len() < before {
+                consumer.used_at = self.now;
+                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+            }
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Tracks *listeners*: the client sessions that subscribe to the deliver subject of a JetStream push consumer.
+//!
+//! The home announces each deliver subject. The broker of a session that subscribes to exactly this subject sends `$JS.FC.LISTEN`,
+//! repeats it, and sends `$JS.FC.LEAVE` at the end. The listener is then *bound* to each consumer with its subject and queue group:
+//! it waits there as a pull that never ends.
+//!
+//! Listeners are kept apart from consumers. So a listener is bound at once to a further consumer with its subject, and again after
+//! a failed commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, StatusLine};
+use glocal_core::limits::{
+    LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_LISTENERS_MAX, TENANT_PULLS_MAX,
+};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::time::Time;
+
+use super::pull::{Pull, Pulls, window_bytes};
+use crate::config::ConsumerConfig;
+use crate::keeper::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Rights};
+
+/// Identity of a listener. The listeners of one consumer are next to each other in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ListenerKey {
+    subject: Arc<str>,
+    /// Queue group, or empty.
+    group: Arc<str>,
+    origin: BrokerIndex,
+    token: u64,
+}
+
+impl ListenerKey {
+    fn new(to: &Address, group: &str) -> Self {
+        Self { subject: Arc::clone(&to.inbox), group: group.into(), origin: to.origin, token: to.token }
+    }
+
+    /// Reads a notice of a session's broker.
+    fn of(operation: &Operation) -> Option<Self> {
+        Some(Self::new(operation.reply.as_ref()?, std::str::from_utf8(&operation.payload).ok()?))
+    }
+
+    fn address(&self) -> Address {
+        Address { inbox: Arc::clone(&self.subject), origin: self.origin, token: self.token }
+    }
+}
+
+struct Listener {
+    rights: Arc<dyn Rights>,
+    window_bytes: Option<u64>,
+    /// Time at which the listener is forgotten, unless its broker repeats the notice.
+    ends_at: Time,
+    /// False if a consumer has refused the listener. The next notice tries again.
+    is_bound: bool,
+    /// True if the client has got the status for a missing permission.
+    is_told: bool,
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "listener until {:?}", self.ends_at)
+    }
+}
+
+/// Listeners and deliver subjects of a tenant.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Listeners {
+    all: BTreeMap<ListenerKey, Listener>,
+    /// Push consumers by deliver subject.
+    consumers: BTreeMap<Arc<str>, Vec<ConsumerId>>,
+    /// Subjects that may have got their first consumer or lost their last one, and are not announced yet.
+    changed: BTreeSet<Arc<str>>,
+}
+
+impl Listeners {
+    pub(in crate::keeper) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Returns true if an address belongs to a deliver subject. Push clients would take a status there for a message.
+    pub(in crate::keeper) fn has_subject(&self, to: &Address) -> bool {
+        self.consumers.contains_key(&to.inbox) || self.changed.contains(&to.inbox)
+    }
+
+    /// Forgets the consumers, before the keeper reads them again.
+    pub(in crate::keeper) fn forget_consumers(&mut self) {
+        self.changed.extend(std::mem::take(&mut self.consumers).into_keys());
+    }
+
+    /// Forgets the listeners whose sessions have gone. The caller removes their pulls.
+    pub(in crate::keeper) fn forget(&mut self, is_gone: impl Fn(&Address) -> bool) {
+        self.all.retain(|key, _| !is_gone(&key.address()));
+    }
+
+    fn consumers_of(&self, subject: &str) -> Vec<ConsumerId> {
+        self.consumers.get(subject).cloned().unwrap_or_default()
+    }
+
+    /// Returns the listeners with the subject and the group of a consumer.
+    fn matching(&self, config: &ConsumerConfig) -> Vec<ListenerKey> {
+        let subject = config.deliver_subject.as_str().into();
+        let first =
+            ListenerKey { subject, group: config.deliver_group.as_str().into(), origin: BrokerIndex(0), token: 0 };
+        let keys = self.all.range(&first..).map(|(key, _)| key);
+        keys.take_while(|key| key.subject == first.subject && key.group == first.group).cloned().collect()
+    }
+}
+
+impl Keeper {
+    /// Returns the subjects that the home must announce (true) or withdraw (false) since the last call.
+    pub(crate) fn take_deliver_subjects(&mut self) -> Vec<(Arc<str>, bool)> {
+        // Before the consumers are read, all subjects would seem unused.
+        if !self.is_open() {
+            return Vec::new();
+        }
+        let Listeners { consumers, changed, .. } = &mut self.listeners;
+        std::mem::take(changed)
+            .into_iter()
+            .map(|subject| (Arc::clone(&subject), consumers.contains_key(&subject)))
+            .collect()
+    }
+
+    /// Handles `$JS.FC.LISTEN`.
+    pub(in crate::keeper) fn listen(&mut self, operation: &Operation) {
+        let Some(key) = ListenerKey::of(operation) else { return };
+        if self.listeners.len() >= TENANT_LISTENERS_MAX && !self.listeners.all.contains_key(&key) {
+            self.requests.refused += 1;
+            return;
+        }
+        let ends_at = self.now.plus_millis(LISTENER_SILENT_MS_MAX);
+        let window_bytes = window_bytes(operation);
+        let rights = Arc::clone(&operation.rights);
+        let new = Listener { rights, window_bytes, ends_at, is_bound: false, is_told: false };
+        let listener = self.listeners.all.entry(key.clone()).or_insert(new);
+        listener.ends_at = ends_at;
+        self.agenda.wake(Owner::Tenant, ends_at);
+        if listener.is_bound && listener.window_bytes == window_bytes {
+            return;
+        }
+
+        listener.is_bound = true;
+        listener.window_bytes = window_bytes;
+        let to = key.address();
+        for id in self.listeners.consumers_of(&key.subject) {
+            let Some(pulls) = self.pulls_for(id, &key) else { continue };
+            match pulls.queue.iter_mut().find(|pull| pull.to == to) {
+                Some(pull) => pull.window_bytes = window_bytes,
+                None => self.bind(id, &key),
+            }
+        }
+    }
+
+    /// Handles `$JS.FC.LEAVE`.
+    pub(in crate::keeper) fn leave(&mut self, operation: &Operation) {
+        if let Some(key) = ListenerKey::of(operation) {
+            self.remove_listener(&key);
+        }
+    }
+
+    /// Forgets the listeners whose brokers have fallen silent. Returns the time of the next call.
+    pub(in crate::keeper) fn forget_silent_listeners(&mut self) -> Option<Time> {
+        // A notice that has arrived in time may still be in the queue.
+        let now = self.undecided_since.unwrap_or(self.now);
+        self.cache.visit(self.listeners.len());
+        for (key, _) in self.listeners.all.iter().filter(|(_, listener)| listener.ends_at <= now) {
+            self.flow.lose(key.address());
+        }
+        self.listeners.all.values().map(|listener| listener.ends_at).min()
+    }
+
+    fn remove_listener(&mut self, key: &ListenerKey) {
+        if self.listeners.all.remove(key).is_none() {
+            return;
+        }
+        let to = key.address();
+        for id in self.listeners.consumers_of(&key.subject) {
+            let Some(pulls) = self.pulls_for(id, key) else { continue };
+            let Some(index) = pulls.queue.iter().position(|pull| pull.to == to) else { continue };
+            pulls.queue.remove(index);
+            self.note_bound(id);
+        }
+    }
+
+    /// Returns the bound listeners of a consumer for a search, if the consumer has the group of a listener.
+    fn pulls_for(&mut self, id: ConsumerId, key: &ListenerKey) -> Option<&mut Pulls> {
+        let consumer = self.catalog.consumer_mut(id).ok()?;
+        self.cache.visit(1 + consumer.pulls.queue.len());
+        (consumer.row.config.deliver_group == *key.group).then_some(&mut consumer.pulls)
+    }
+
+    /// Binds a listener to a consumer that does not have it, if there is room and the listener may read all its messages.
+    fn bind(&mut self, id: ConsumerId, key: &ListenerKey) {
+        let Some(listener) = self.listeners.all.get(key) else { return };
+        let pull = Pull::endless(key.address(), Arc::clone(&listener.rights), listener.window_bytes);
+        let Ok(consumer) = self.catalog.consumer(id) else { return };
+        let bound = consumer.pulls.queue.len();
+        let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
+        // As with pulls, each consumer may have one.
+        if (is_crowded && bound > 0) || (key.group.is_empty() && bound >= PLAIN_LISTENERS_MAX) {
+            self.requests.refused += 1;
+            return self.note_refused(key, false);
+        }
+        if self.check_rights(id, &*pull.rights).is_err() {
+            return self.note_refused(key, true);
+        }
+
+        let Ok(consumer) = self.catalog.consumer_mut(id) else { return };
+        if bound == 0 {
+            // Requests of flow control for earlier listeners get no answer.
+            consumer.pulls = Pulls::default();
+            consumer.pulls.signals.note_activity(&consumer.row.config, self.now);
+        }
+        consumer.pulls.queue.push_back(pull);
+        self.note_bound(id);
+    }
+
+    /// Notes that the listeners of a consumer have changed.
+    fn note_bound(&mut self, id: ConsumerId) {
+        if let Ok(consumer) = self.catalog.consumer_mut(id) {
+            consumer.used_at = self.now;
+        }
+        self.catalog.recount(id);
+        self.agenda.wake(Owner::Consumer(id), self.now);
+    }
+
+    /// Notes that a consumer has refused a listener. The client is told once if it lacks a permission.
+    fn note_refused(&mut self, key: &ListenerKey, is_forbidden: bool) {
+        let Some(listener) = self.listeners.all.get_mut(key) else { return };
+        listener.is_bound = false;
+        if is_forbidden && !listener.is_told {
+            listener.is_told = true;
+            self.output.answers.push(Answer::status(key.address(), StatusLine::PermissionDenied.line()));
+        }
+    }
+
+    /// Notes that the caller has removed the pull of a listener from a consumer, because its next message has failed.
+    pub(in crate::keeper) fn note_unbound(&mut self, id: ConsumerId, pull: &Pull, is_forbidden: bool) {
+        let Ok(consumer) = self.catalog.consumer(id) else { return };
+        let key = ListenerKey::new(&pull.to, &consumer.row.config.deliver_group);
+        self.note_refused(&key, is_forbidden);
+    }
+
+    /// Checks that one more consumer may have the deliver subject of a configuration.
+    pub(in crate::keeper) fn check_deliver_subject(&self, config: &ConsumerConfig) -> Result<(), ApiError> {
+        let others = self.listeners.consumers.get(config.deliver_subject.as_str()).map_or(0, Vec::len);
+        if others < SUBJECT_CONSUMERS_MAX { Ok(()) } else { Err(ApiError::too_many_consumers()) }
+    }
+
+    /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull consumer.
+    pub(in crate::keeper) fn open_push(&mut self, id: ConsumerId) {
+        let is_closed = self.catalog.stream(id.stream).is_ok_and(|stream| stream.row.is_closed());
+        let Some(config) = self.push_config(id).filter(|_| !is_closed) else { return };
+        let subject: Arc<str> = config.deliver_subject.as_str().into();
+        let known = self.listeners.matching(config);
+        self.listeners.consumers.entry(Arc::clone(&subject)).or_default().push(id);
+        self.listeners.changed.insert(subject);
+        self.cache.visit(known.len());
+        for key in known {
+            self.bind(id, &key);
+        }
+    }
+
+    /// Unbinds all listeners of a consumer without a status, and withdraws its deliver subject. Ignores a pull consumer.
+    pub(in crate::keeper) fn close_push(&mut self, id: ConsumerId) {
+        let Some(config) = self.push_config(id) else { return };
+        let subject: Arc<str> = config.deliver_subject.as_str().into();
+        if let Some(consumers) = self.listeners.consumers.get_mut(&subject) {
+            consumers.retain(|other| *other != id);
+            if consumers.is_empty() {
+                self.listeners.consumers.remove(&subject);
+            }
+        }
+        self.listeners.changed.insert(subject);
+        if let Ok(consumer) = self.catalog.consumer_mut(id) {
+            consumer.pulls = Pulls::default();
+        }
+        self.note_bound(id);
+    }
+
+    /// Returns the configuration of a consumer, if it is a push consumer.
+    pub(in crate::keeper) fn push_config(&self, id: ConsumerId) -> Option<&ConsumerConfig> {
+        self.catalog.consumer(id).ok().map(|consumer| &consumer.row.config).filter(|config| config.is_push())
+    }
+
+    /// Returns true if the session of an address listens to a consumer.
+    pub(in crate::keeper) fn is_listening(&self, id: ConsumerId, session: &Address) -> bool {
+        let Some(config) = self.push_config(id) else { return false };
+        let to = Address { inbox: config.deliver_subject.as_str().into(), ..*session };
+        self.listeners.all.contains_key(&ListenerKey::new(&to, &config.deliver_group))
+    }
+}

@@ -1,0 +1,162 @@
+//! Implements JetStream's priority groups: rules by which a consumer chooses among its waiting pull requests.
+//!
+//! A pin is not stored. After a restart of the home, the worker that had it gets the status 423, and all workers compete again.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::time::Time;
+use serde_json::{Value, json};
+
+use super::consumer::Consumer;
+use super::flow::Flow;
+use super::pull::Pull;
+use crate::clock::text_of;
+use crate::config::{PriorityPolicy, is_group_name};
+use crate::keeper::requests::answers::merged;
+use crate::keeper::{ConsumerId, Keeper, Owner};
+
+/// Header of a delivery with the id that its worker must name in further pulls.
+pub(in crate::keeper) const PIN_HEADER: &str = "Nats-Pin-Id";
+
+/// Claims of a pull. Each priority policy looks at some of them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::keeper) struct PullPriority {
+    pub(in crate::keeper) min_pending: u64,
+    pub(in crate::keeper) min_ack_pending: u64,
+    pub(in crate::keeper) priority: u64,
+    pub(in crate::keeper) pin: Option<u64>,
+}
+
+/// Right of one worker to get all messages of a consumer.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keeper) struct Pin {
+    id: u64,
+    since_ns: u64,
+    pub(in crate::keeper) until: Time,
+}
+
+/// Result of [`Consumer::choose_pull`]. Numbers are positions in the queue.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keeper) enum Choice {
+    Serve(usize),
+    /// This pull names a pin that is over.
+    Reject(usize),
+    /// The pulls that may have a message wait for credit, or for a congested broker.
+    Blocked,
+    /// No pull may have a message now.
+    Nobody,
+}
+
+impl Consumer {
+    /// Chooses the pull for the next message.
+    pub(in crate::keeper) fn choose_pull(&self, flow: &Flow) -> Choice {
+        let policy = self.row.config.priority_policy;
+        let pin = self.pin.as_ref().map(|pin| pin.id);
+        let pulls = || self.pulls.queue.iter().enumerate();
+        if policy == PriorityPolicy::PinnedClient
+            && let Some((index, _)) = pulls().find(|(_, pull)| pull.standing.pin.is_some() && pull.standing.pin != pin)
+        {
+            return Choice::Reject(index);
+        }
+        let is_entitled = |pull: &Pull| match policy {
+            PriorityPolicy::None | PriorityPolicy::Prioritized => true,
+            PriorityPolicy::Overflow => self.overflows(pull.standing),
+            PriorityPolicy::PinnedClient => pull.standing.pin == pin,
+        };
+        let mut ready = pulls().filter(|(_, pull)| is_entitled(pull) && flow.admits(pull));
+        let first = match policy {
+            PriorityPolicy::Prioritized => ready.min_by_key(|(_, pull)| pull.standing.priority),
+            _ => ready.next(),
+        };
+        match first {
+            Some((index, _)) => Choice::Serve(index),
+            None if pulls().any(|(_, pull)| is_entitled(pull)) => Choice::Blocked,
+            None => Choice::Nobody,
+        }
+    }
+
+    fn overflows(&self, PullPriority { min_pending, min_ack_pending, .. }: PullPriority) -> bool {
+        let is_unconditional = min_pending == 0 && min_ack_pending == 0;
+        is_unconditional
+            || (1..=self.pending()).contains(&min_pending)
+            || (1..=self.unacknowledged()).contains(&min_ack_pending)
+    }
+
+    /// Extends the pin for a new pull of its worker. Returns false if the pull names another pin.
+    pub(in crate::keeper) fn renew_pin(&mut self, standing: PullPriority, now: Time) -> bool {
+        let until = self.pin_end(now);
+        let Some((pin, named)) = self.pin.as_mut().zip(standing.pin) else { return true };
+        if pin.id == named {
+            pin.until = until;
+        }
+        pin.id == named
+    }
+
+    fn pin_end(&self, now: Time) -> Time {
+        now.plus_micros(self.row.config.priority_timeout.unsigned_abs() / 1000)
+    }
+
+    /// Returns the value of `priority_groups` in the information. All groups of a consumer share one pin.
+    pub(in crate::keeper) fn groups_info(&self) -> Option<Value> {
+        let pin = self.pin.as_deref();
+        let state = json!({
+            "pinned_client_id": pin.map(|pin| pin_text(pin.id)),
+            "pinned_ts": text_of(pin.map_or(0, |pin| pin.since_ns)),
+        });
+        Some(json!([merged(json!({ "group": self.row.config.priority_groups.first()? }), state)]))
+    }
+}
+
+impl Keeper {
+    /// Returns the pin under which a consumer makes its next delivery. A new one holds only after [`Self::pin`].
+    pub(in crate::keeper) fn next_pin(&self, consumer: &Consumer) -> Option<u64> {
+        if consumer.row.config.priority_policy != PriorityPolicy::PinnedClient {
+            return None;
+        }
+        let new = || self.catalog.hash(format!(" {} {}", self.clock.ns, self.catalog.tenant.delivered)).high.max(1);
+        Some(consumer.pin.as_ref().map_or_else(new, |pin| pin.id))
+    }
+
+    /// Pins the first pull, which has got a message with this id.
+    pub(in crate::keeper) fn pin(&mut self, id: ConsumerId, pin: u64) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        if consumer.pin.is_some() {
+            return Ok(());
+        }
+        consumer.pin = Some(Box::new(Pin { id: pin, since_ns: self.clock.ns, until: consumer.pin_end(self.now) }));
+        if let Some(pull) = consumer.pulls.queue.front_mut() {
+            pull.standing.pin = Some(pin);
+        }
+        let details = json!({ "group": consumer.row.config.priority_groups.first(), "pinned_id": pin_text(pin) });
+        self.advise_about_consumer(id, "PINNED", "consumer_group_pinned", details)
+    }
+
+    /// Ends the pin of a worker that has not pulled in time.
+    pub(in crate::keeper) fn expire_pin(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+        let is_over = self.catalog.consumer(id)?.pin.as_ref().is_some_and(|pin| pin.until <= self.now);
+        if is_over { self.unpin(id, "timeout") } else { Ok(()) }
+    }
+
+    /// Answers `CONSUMER.UNPIN`.
+    pub(in crate::keeper) fn unpin_on_request(&mut self, id: ConsumerId, group: &str) -> Result<Value, ApiError> {
+        if !is_group_name(group) {
+            return Err(ErrorKind::InvalidGroupName.into());
+        }
+        if !self.catalog.consumer(id)?.row.config.priority_groups.iter().any(|known| known == group) {
+            return Err(ErrorKind::UnknownGroup.into());
+        }
+        self.unpin(id, "admin")?;
+        self.agenda.wake(Owner::Consumer(id), self.now);
+        Ok(json!({}))
+    }
+
+    fn unpin(&mut self, id: ConsumerId, reason: &str) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        consumer.pin = None;
+        let details = json!({ "group": consumer.row.config.priority_groups.first(), "reason": reason });
+        self.advise_about_consumer(id, "UNPINNED", "consumer_group_unpinned", details)
+    }
+}
+
+pub(in crate::keeper) fn pin_text(id: u64) -> String {
+    format!("{id:016x}")
+}

@@ -1,0 +1,214 @@
+//! Adds what a JetStream push consumer needs beyond a pull consumer: delivery to several subscribers (*listeners*), heartbeats, flow
+//! control, and changes of its deliver subject.
+//!
+//! With a queue group, each message goes to one listener. Without one, it goes to all, and the slowest sets the speed.
+//!
+//! The window of a session protects its broker. Flow control protects the client, whose library reads the socket long before the
+//! program takes a message: the consumer puts a request between its messages, and the client answers when it has got that far.
+
+use glocal_core::home::FLOW_PREFIX;
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{UNANSWERED_BYTES_MAX, UNANSWERED_BYTES_MIN};
+use glocal_core::site::home_form;
+use glocal_core::time::Time;
+
+use super::consumer::Consumer;
+use super::flow::Flow;
+use crate::config::ConsumerConfig;
+use crate::keeper::bounds::budget::{Amount, Work};
+use crate::keeper::{Answer, ConsumerId, Keeper, Operation, Owner};
+use crate::rows::{Open, Phase, PositionRow};
+
+/// Heartbeats and flow control of a consumer, while it has listeners.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Signals {
+    pub(in crate::keeper) heartbeat_at: Option<Time>,
+    /// Size of the deliveries that no answer has covered.
+    unanswered_bytes: u64,
+    /// Number of answers so far.
+    answers: u32,
+    request: Option<Request>,
+}
+
+/// Request of flow control that waits for its answer.
+#[derive(Debug)]
+struct Request {
+    /// Subject of the answer.
+    reply: String,
+    /// Size of the deliveries before the request.
+    bytes: u64,
+}
+
+impl Signals {
+    /// Puts off the next heartbeat.
+    pub(in crate::keeper) fn note_activity(&mut self, config: &ConsumerConfig, now: Time) {
+        let period_ns = u64::try_from(config.idle_heartbeat).ok().filter(|ns| *ns > 0);
+        self.heartbeat_at = period_ns.map(|ns| now.plus_micros(ns / 1000));
+    }
+
+    /// Returns the size of the deliveries that may be unanswered. It grows, so that a long round trip does not limit the speed.
+    fn unanswered_bytes_max(&self) -> u64 {
+        UNANSWERED_BYTES_MIN.saturating_mul(2_u64.saturating_pow(self.answers)).min(UNANSWERED_BYTES_MAX)
+    }
+}
+
+impl Consumer {
+    /// Returns true if each message goes to all listeners.
+    fn copies(&self) -> bool {
+        self.row.config.is_push() && self.row.config.deliver_group.is_empty()
+    }
+
+    /// Returns true if the consumer waits for an answer to flow control, or for one of the listeners that need a copy.
+    pub(in crate::keeper) fn is_stalled(&self, flow: &Flow) -> bool {
+        let signals = &self.pulls.signals;
+        signals.unanswered_bytes > signals.unanswered_bytes_max()
+            || (self.copies() && !self.pulls.queue.iter().all(|pull| flow.admits(pull)))
+    }
+}
+
+impl Keeper {
+    /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the output, and
+    /// its listener the last one in the queue.
+    pub(in crate::keeper) fn after_push(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        let config = &consumer.row.config;
+        if !config.is_push() {
+            return Ok(());
+        }
+        consumer.pulls.signals.note_activity(config, self.now);
+        if config.flow_control {
+            consumer.pulls.signals.unanswered_bytes += bytes;
+        }
+        if consumer.copies() && consumer.pulls.queue.len() > 1 {
+            self.copy_delivery(id, bytes)?;
+        }
+        self.request_answer(id)
+    }
+
+    /// Gives the last answer to all listeners but the last one, which has it already.
+    fn copy_delivery(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
+        let Some(delivery) = self.output.answers.last().cloned() else { return Ok(()) };
+        for _ in 1..self.catalog.consumer(id)?.pulls.queue.len() {
+            let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { break };
+            let Some(copy) = self.release_to_listener(&delivery, &pull, bytes) else {
+                self.note_unbound(id, &pull, true);
+                continue;
+            };
+            self.output.answers.push(copy);
+            self.catalog.consumer_mut(id)?.pulls.queue.push_back(pull);
+        }
+        Ok(())
+    }
+
+    /// Sends a request of flow control when half of the allowed size is unanswered, so that a fast client never waits.
+    fn request_answer(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        let signals = &consumer.pulls.signals;
+        if signals.request.is_some() || signals.unanswered_bytes <= signals.unanswered_bytes_max() / 2 {
+            return Ok(());
+        }
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let reply = self.own_form(format!(
+            "{FLOW_PREFIX}{stream}.{}.{}-{}",
+            consumer.row.config.name, consumer.position.delivery, signals.answers
+        ));
+        let request = Request { reply: reply.clone(), bytes: signals.unanswered_bytes };
+        self.tell_listeners(id, "100 FlowControl Request", &reply)?;
+        self.catalog.consumer_mut(id)?.pulls.signals.request = Some(request);
+        Ok(())
+    }
+
+    /// Handles a client's answer to flow control: `$JS.FC.<stream>.<consumer>.<token>`.
+    pub(in crate::keeper) fn take_answer(&mut self, operation: &Operation) -> Result<(), ApiError> {
+        let mut names = operation.subject.split('.').skip(2);
+        let id = self.catalog.consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
+        // The token can be guessed.
+        self.check_reader(id, operation)?;
+        let signals = &mut self.catalog.consumer_mut(id)?.pulls.signals;
+        let Some(request) = signals.request.take_if(|request| home_form(&request.reply) == *operation.subject) else {
+            return Ok(());
+        };
+        signals.unanswered_bytes -= request.bytes;
+        signals.answers = signals.answers.saturating_add(1);
+        self.agenda.wake(Owner::Consumer(id), self.now);
+        self.request_answer(id)
+    }
+
+    /// Sends a heartbeat if it is due.
+    pub(in crate::keeper) fn beat(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        let signals = &mut consumer.pulls.signals;
+        if signals.heartbeat_at.is_none_or(|time| time > self.now) {
+            return Ok(());
+        }
+        signals.note_activity(&consumer.row.config, self.now);
+        let PositionRow { delivery, delivered, .. } = consumer.position;
+        let mut status =
+            format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
+        // The client answers at once, so a lost request or answer heals.
+        if let Some(request) = &signals.request {
+            status.push_str("\r\nNats-Consumer-Stalled: ");
+            status.push_str(&request.reply);
+        }
+        let messages = consumer.pulls.queue.len() as u64;
+        let amount = Amount { messages, bytes: messages * status.len() as u64 };
+        let paid_at = self.budget.charge(Work::Heartbeat, None, amount, self.now);
+        signals.heartbeat_at = signals.heartbeat_at.map(|time| time.max(paid_at));
+        self.tell_listeners(id, &status, "")
+    }
+
+    /// Sends a status to the listeners, after their messages. One without `reply` skips congested brokers. Unlike the heartbeat of a
+    /// pull, it waits for the commit of these messages: a client that has not got the delivery that a heartbeat names takes it for
+    /// lost.
+    fn tell_listeners(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
+        for pull in &self.catalog.consumer(id)?.pulls.queue {
+            if !self.flow.is_congested(pull.to.origin) || !reply.is_empty() {
+                self.cache.cost += (status.len() + reply.len()) as u64;
+                self.output.answers.push(Answer { reply: reply.to_owned(), ..Answer::status(pull.to.clone(), status) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a consumer may change its deliver subject to that of `new`.
+    pub(in crate::keeper) fn check_redirection(&self, id: ConsumerId, new: &ConsumerConfig) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.row.config.deliver_subject == new.deliver_subject {
+            return Ok(());
+        }
+        if !consumer.pulls.queue.is_empty() {
+            return Err(ApiError::consumer_name_in_use());
+        }
+        self.check_deliver_subject(new)
+    }
+
+    /// Prepares a push consumer for an update. Returns true if [`Self::open_push`] must follow it.
+    pub(in crate::keeper) fn redirect(&mut self, id: ConsumerId, new: &ConsumerConfig) -> Result<bool, ApiError> {
+        let Some(old) = self.push_config(id) else { return Ok(false) };
+        let has_moved = old.deliver_subject != new.deliver_subject;
+        if !has_moved && old.deliver_group == new.deliver_group {
+            return Ok(false);
+        }
+        self.close_push(id);
+        if has_moved {
+            self.end_leases(id)?;
+        }
+        Ok(true)
+    }
+
+    /// Ends the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery continues, because its
+    /// end would give the message up.
+    fn end_leases(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+        let consumer = self.catalog.consumer_mut(id)?;
+        self.cache.visit(4 * consumer.open().len());
+        let config = &consumer.row.config;
+        let ends = |open: &Open| matches!(open.phase, Phase::Leased(_)) && !config.is_last(open.deliveries);
+        let leased: Vec<_> =
+            consumer.open().iter().filter(|(_, open)| ends(open)).map(|(seq, open)| (*seq, *open)).collect();
+        for (seq, open) in leased {
+            // Rows do not have the ends of leases, so this change needs no commit.
+            consumer.replace(seq, Some(Open { phase: Phase::Leased(self.now), ..open }));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! Expires the messages of a mirror despite clock skew between the mirror and its *origin*, the stream that it replicates.
+//!
+//! Its messages have the times of the origin, whose clock may differ from the mirror's by any amount. So a message expires only when
+//! both clocks say so. Each batch has the origin's clock, and during a network partition the monotonic clock carries it on.
+//!
+//! After a start during a partition, a mirror has only its own clock. It notes the latest end of a message that it has expired. If
+//! the origin's clock is still before that at the next contact, the mirror is not current. If the difference is large, an empty
+//! mirror or that of a bucket copies its origin again.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS, MIRROR_EARLY_NS_MAX};
+use glocal_core::time::Time;
+
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{Keeper, Owner, SourceId, StreamId};
+use crate::key::Kind;
+use crate::rows::Entry;
+
+/// Knowledge of a mirror about the clock of its origin. It is not stored.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::keeper) struct Aging {
+    /// Clock of the origin at the last contact, with the time of this contact.
+    pub(in crate::keeper) heard: Option<(u64, Time)>,
+    /// Latest end of a message that the mirror has expired, or 0 once the origin's clock has passed it.
+    pub(in crate::keeper) expired_ns: u64,
+}
+
+impl Keeper {
+    /// Returns the time by which the messages of a stream expire.
+    pub(in crate::keeper) const fn aging_ns(&self, stream: &Stream) -> u64 {
+        self.clock.ns.saturating_sub(self.lead_ns(stream))
+    }
+
+    /// Returns the time by which the tenant's clock is ahead of the origin's, for a mirror. For other streams it is 0.
+    pub(in crate::keeper) const fn lead_ns(&self, stream: &Stream) -> u64 {
+        match stream.aging.heard {
+            Some((ns, at)) if stream.row.config.mirror.is_some() => self.clock.ns_at(at).saturating_sub(ns),
+            _ => 0,
+        }
+    }
+
+    /// Notes that a message expires, if its stream is a mirror.
+    pub(in crate::keeper) fn note_expired(&mut self, id: StreamId, entry: &Entry) -> Result<(), ApiError> {
+        let stream = self.catalog.stream_mut(id)?;
+        let config = &stream.row.config;
+        if config.mirror.is_none() {
+            return Ok(());
+        }
+        let by_age = (config.max_age != 0).then(|| entry.ns.saturating_add(config.max_age));
+        let end_ns = by_age.into_iter().chain(Some(entry.due_ns).filter(|ns| *ns != 0)).min().unwrap_or(0);
+        stream.aging.expired_ns = stream.aging.expired_ns.max(end_ns);
+        // With a contact the origin expires the message, too, so the row can stay as it is.
+        let has_contact = stream.aging.heard.is_some_and(|(_, at)| self.now < at.plus_millis(2 * COPY_IDLE_MS));
+        if !has_contact && stream.row.expired_ns < end_ns {
+            stream.row.expired_ns = end_ns;
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+        Ok(())
+    }
+
+    /// Takes the clock of a copy's origin. A mirror that has expired messages far too early by this clock begins again, if it is
+    /// empty or mirrors a bucket.
+    pub(in crate::keeper) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
+        let stream = self.catalog.stream(id.stream)?;
+        if stream.row.config.mirror.is_none() {
+            return Ok(());
+        }
+        // The timer of the next expiry was computed from the earlier estimate of this clock.
+        if ns.min(self.clock.ns).saturating_sub(self.aging_ns(stream)) >= 1_000_000_000 {
+            self.agenda.wake(Owner::Stream(id.stream), self.now);
+        }
+        let stream = self.catalog.stream_mut(id.stream)?;
+        stream.aging.heard = Some((ns, self.now));
+        let early_ns = stream.aging.expired_ns.max(stream.row.expired_ns).saturating_sub(ns);
+        let source = self.sources.source_mut(id)?;
+        source.has_expired_early = early_ns > CLOCK_AHEAD_NS_MAX;
+        if !source.has_expired_early {
+            stream.aging.expired_ns = 0;
+            if std::mem::take(&mut stream.row.expired_ns) != 0 {
+                self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+            }
+        } else if early_ns > MIRROR_EARLY_NS_MAX && (source.mirrors_bucket() || stream.state.messages == 0) {
+            // Any other mirror is not emptied, because it may have the only copy of a message.
+            self.void_position(id);
+        }
+        Ok(())
+    }
+
+    /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that was ahead, and
+    /// do not know the clock of their origin. Until then they keep the rest.
+    pub(in crate::keeper) fn distrust_expiry(&mut self) {
+        self.cache.visit(self.sources.all.len());
+        let expires_alone = |stream: &Stream| {
+            stream.aging.heard.is_none() && (stream.row.config.max_age != 0 || stream.row.config.allow_msg_ttl)
+        };
+        let of_buckets = self.sources.all.iter().filter(|(_, source)| source.mirrors_bucket()).map(|(id, _)| *id);
+        for id in of_buckets.filter(|id| self.catalog.stream(id.stream).is_ok_and(expires_alone)).collect::<Vec<_>>() {
+            self.void_position(id);
+        }
+    }
+
+    fn void_position(&mut self, id: SourceId) {
+        let position = self.sources.source_mut(id).ok().and_then(|source| source.row.position.as_mut());
+        if let Some(position) = position.filter(|position| !position.is_void()) {
+            position.void();
+            self.cache.touch(id.key());
+            self.pause_source(id, self.now);
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Sends the definitions of the home's marked streams to the sites: after a change, on a new route, and when a site has lost its stream.
+//! A definition that a site has taken causes no further message.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, METERED_REFUSAL_MS_MAX};
+use glocal_core::name::SiteName;
+use glocal_core::time::Time;
+use serde_json::{Value, json};
+
+use super::OFFER_BYTES;
+use crate::config::StreamConfig;
+use crate::keeper::gate::{may_request, name_of};
+use crate::keeper::requests::advisory::reason_text;
+use crate::keeper::requests::answers::merged;
+use crate::keeper::{Answer, Keeper, Owner, Progress, Rights, StreamId, Target};
+use crate::key::Kind;
+use crate::protocol::{Definition, Verdict, refusal};
+use crate::rows::Defined;
+
+/// State of a definition at one site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefinitionState {
+    /// The site had these settings at its last answer.
+    Current,
+    /// The site has not confirmed them.
+    Waiting,
+    /// A stream of the site is in the way, or the site has a later definition.
+    Conflict,
+    /// The author lacks a right at the site, or a limit of the site refuses the stream.
+    Refused,
+    /// The site's release knows no definitions.
+    TooOld,
+}
+
+impl DefinitionState {
+    /// Returns the word for clients and operators.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Waiting => "waiting",
+            Self::Conflict => "conflict",
+            Self::Refused => "refused",
+            Self::TooOld => "too-old",
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Offer {
+    /// Number of its requests. Answers to earlier offers do not count.
+    number: u64,
+    due: Option<Time>,
+    tries: u32,
+    /// Last answer, unless the site has taken the definition.
+    pub(super) fault: Option<(DefinitionState, String)>,
+    /// Lowest time of a definition that this site takes. It is kept for each site, so a stolen one affects no other.
+    floor_ns: u64,
+}
+
+impl Keeper {
+    /// Checks the mark in a request. `old` is the stream that the request updates.
+    pub(in crate::keeper) fn check_mark(&self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
+        config.check_mark(self.site().is_none())?;
+        let has_offers = old.is_some_and(|id| self.definitions.offers.contains_key(&id));
+        if config.is_at_sites() && self.site().is_none() && !has_offers {
+            self.check_memory(self.sites.all.len() as u64 * OFFER_BYTES)?;
+        }
+        Ok(())
+    }
+
+    /// Follows a client's request that has created or updated a stream. `old` is the configuration before it.
+    pub(in crate::keeper) fn define(
+        &mut self,
+        id: StreamId,
+        old: Option<&StreamConfig>,
+        author: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        let is_at_home = self.site().is_none();
+        let row = &mut self.catalog.stream_mut(id)?.row;
+        if !row.config.is_at_sites() {
+            row.defined = None;
+            self.plan_offers(id);
+            return Ok(());
+        }
+        if !is_at_home {
+            self.note_confirmed();
+            return Ok(());
+        }
+        let is_repeated = old == Some(&row.config);
+        let is_same = old.is_some_and(|old| old.settings_for_sites() == row.config.settings_for_sites());
+        let mut offers = self.definitions.offers.get(&id).into_iter().flat_map(|offers| offers.values());
+        let has_faults = offers.any(|offer| offer.fault.is_some());
+        let is_news = !is_same || row.defined.is_none();
+        let former = row.defined.as_ref().and_then(|defined| author.of_agent(&defined.author));
+        let has_lapsed = former.is_some_and(|former| !may_request(&*former, "UPDATE", &row.config.name));
+        // Clients repeat their streams at every start. A short-lived one must not become the author of a definition that works.
+        if is_repeated && !is_news && !has_faults && !has_lapsed {
+            self.definitions.stated.insert(id);
+            return Ok(());
+        }
+
+        let defined = row.defined.get_or_insert_with(Box::<Defined>::default);
+        name_of(author).clone_into(&mut defined.author);
+        if is_news {
+            defined.changed_ns = self.clock.ns.max(defined.changed_ns.saturating_add(1));
+            defined.confirmed.clear();
+        }
+        self.cache.touch(id.key(Kind::Stream, 0, 0));
+        if is_news || is_repeated {
+            self.definitions.stated.insert(id);
+            self.plan_offers(id);
+        }
+        Ok(())
+    }
+
+    /// Offers all definitions anew, after a start or a change of the sites.
+    pub(in crate::keeper) fn plan_definitions(&mut self) {
+        for id in self.catalog.marked.clone() {
+            self.plan_offers(id);
+        }
+        self.note_confirmed();
+    }
+
+    /// Offers a stream's definition to each site, or ends its offers if it has none.
+    pub(in crate::keeper) fn plan_offers(&mut self, id: StreamId) {
+        let mut old = self.definitions.offers.remove(&id).unwrap_or_default();
+        for (site, offer) in &old {
+            offer.due.map(|due| self.definitions.due.remove(&(due, id, site.clone())));
+        }
+        let is_at_home = self.site().is_none();
+        let row = self.catalog.streams.get_mut(&id).map(|stream| &mut stream.row).filter(|row| !row.is_deleted);
+        let Some(defined) = row.and_then(|row| row.defined.as_mut()).filter(|_| is_at_home) else {
+            self.definitions.stated.remove(&id);
+            return;
+        };
+        let known = defined.confirmed.len();
+        defined.confirmed.retain(|site| self.sites.has(site));
+        if defined.confirmed.len() < known {
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+
+        let mut offer_to = |site: &SiteName| {
+            let floor_ns = old.remove(site).map_or(0, |offer| offer.floor_ns);
+            (site.clone(), Offer { floor_ns, ..Offer::default() })
+        };
+        self.definitions.offers.insert(id, self.sites.all.iter().map(&mut offer_to).collect());
+        for site in self.sites.all.clone() {
+            self.renew_offer(id, &site);
+        }
+    }
+
+    /// Offers all definitions to a site with a new route. It may be another machine, or have another release.
+    pub(in crate::keeper) fn offer_all_to(&mut self, site: &SiteName) {
+        for id in self.definitions.offers.keys().copied().collect::<Vec<_>>() {
+            self.renew_offer(id, site);
+        }
+    }
+
+    /// Offers a definition again to a site that has taken it, and has lost its stream since.
+    pub(in crate::keeper) fn note_lost_stream(&mut self, id: StreamId, site: &str) {
+        let Ok(Some(site)) = SiteName::parse_store(site) else { return };
+        if self.offer_mut(id, &site).is_some_and(|offer| offer.due.is_none() && offer.fault.is_none()) {
+            self.renew_offer(id, &site);
+        }
+    }
+
+    fn offer_mut(&mut self, id: StreamId, site: &SiteName) -> Option<&mut Offer> {
+        self.definitions.offers.get_mut(&id)?.get_mut(site)
+    }
+
+    fn renew_offer(&mut self, id: StreamId, site: &SiteName) {
+        self.cache.visit(4);
+        let number = self.next_request_number();
+        let Some(offer) = self.offer_mut(id, site) else { return };
+        offer.number = number;
+        offer.tries = 0;
+        self.schedule_offer(id, site, Some(self.now));
+    }
+
+    fn schedule_offer(&mut self, id: StreamId, site: &SiteName, due: Option<Time>) {
+        let Some(offer) = self.offer_mut(id, site) else { return };
+        if let Some(old) = std::mem::replace(&mut offer.due, due) {
+            self.definitions.due.remove(&(old, id, site.clone()));
+        }
+        if let Some(due) = due {
+            self.definitions.due.insert((due, id, site.clone()));
+            self.agenda.wake(Owner::Definitions, due);
+        }
+    }
+
+    pub(super) fn send_next_offer(&mut self) -> Progress<Option<Time>> {
+        let Some((due, id, site)) = self.definitions.due.first().cloned() else { return Progress::Done(None) };
+        if due > self.now {
+            return Progress::Done(Some(due));
+        }
+        self.definitions.due.pop_first();
+        // A new route begins the offer again.
+        let is_reachable = !self.sources.unreachable.contains(site.as_str());
+        let pause_ms = if is_reachable { self.send_offer(id, &site) } else { None };
+        self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now.plus_millis(pause_ms)));
+        Progress::More
+    }
+
+    /// Sends the request after the next commit. Returns the pause before its repetition, in milliseconds.
+    fn send_offer(&mut self, id: StreamId, site: &SiteName) -> Option<u64> {
+        let longest_ms = if self.is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
+        let row = &self.catalog.stream(id).ok()?.row;
+        let defined = row.defined.as_ref()?;
+        let offer = self.definitions.offers.get_mut(&id)?.get_mut(site)?;
+        let definition = Definition {
+            changed_ns: defined.changed_ns.max(offer.floor_ns),
+            author: defined.author.clone(),
+            settings: row.config.settings_for_sites(),
+        };
+        let payload = definition.encode();
+        self.cache.cost += 8 * payload.len() as u64;
+        let target = Target::Store { site: Some(site.clone()), stream: row.config.name.clone() };
+        // No copy has the number 0.
+        let reply = format!("{}-0-{}", id.0, offer.number);
+        self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
+        offer.tries = offer.tries.saturating_add(1);
+        Some((COPY_PAUSE_MS_MIN << offer.tries.min(8)).min(longest_ms))
+    }
+
+    /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.
+    pub(in crate::keeper) fn answer_offer(&mut self, id: StreamId, site: &SiteName, number: u64, payload: &[u8]) {
+        let is_stated = self.definitions.stated.contains(&id);
+        let Some(offer) = self.offer_mut(id, site).filter(|offer| offer.number == number) else { return };
+        let fault = match (serde_json::from_slice(payload), refusal(payload)) {
+            (Ok(Verdict::Taken), _) => None,
+            (Ok(Verdict::HasLater(changed_ns)), _) if is_stated => {
+                offer.floor_ns = changed_ns;
+                return;
+            }
+            (Ok(Verdict::HasLater(_)), _) => {
+                let cause = "it has later settings, as after a restore of the home; state the right ones again";
+                Some((DefinitionState::Conflict, cause.to_owned()))
+            }
+            (Ok(Verdict::HasOwn), _) => {
+                let cause =
+                    format!("it has its own stream of this name; 'create --site {site} --at-sites --update' joins it");
+                Some((DefinitionState::Conflict, cause))
+            }
+            (_, Some(error)) => Some(fault_of(&error)),
+            (Err(_), None) => return,
+        };
+        let state = fault.as_ref().map_or(DefinitionState::Current, |(state, _)| *state);
+        offer.fault = fault;
+        // Only a restart brings another release, and with it a new route.
+        if matches!(state, DefinitionState::Current | DefinitionState::TooOld) {
+            self.schedule_offer(id, site, None);
+        }
+        self.set_confirmed(id, site, state == DefinitionState::Current);
+        if state == DefinitionState::Current {
+            self.resume_missing(id, site.as_str());
+        }
+    }
+
+    fn set_confirmed(&mut self, id: StreamId, site: &SiteName, is_confirmed: bool) {
+        let Some(defined) = self.catalog.streams.get_mut(&id).and_then(|one| one.row.defined.as_mut()) else { return };
+        let sites = &mut defined.confirmed;
+        if if is_confirmed { sites.insert(site.to_string()) } else { sites.remove(site.as_str()) } {
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+    }
+
+    /// Returns the key `sites` for the information about a stream of the home with a definition.
+    pub(in crate::keeper) fn definition_info(&self, id: StreamId) -> Value {
+        let defined = self.catalog.stream(id).ok().and_then(|stream| stream.row.defined.as_ref());
+        let Some((offers, defined)) = self.definitions.offers.get(&id).zip(defined) else { return Value::Null };
+        let info = |(site, offer): (&SiteName, &Offer)| {
+            let is_away = self.sources.unreachable.contains(site.as_str());
+            let (state, cause) = match &offer.fault {
+                Some((state, cause)) => (*state, Some(cause.as_str())),
+                None if defined.confirmed.contains(site.as_str()) => (DefinitionState::Current, None),
+                None => (DefinitionState::Waiting, is_away.then_some("it is out of reach")),
+            };
+            merged(json!({ "site": site.as_str(), "state": state.code() }), json!({ "cause": cause }))
+        };
+        json!({ "sites": offers.iter().map(info).collect::<Value>() })
+    }
+}
+
+fn fault_of(error: &ApiError) -> (DefinitionState, String) {
+    let state = match ErrorKind::of(error.code, error.err_code) {
+        Some(ErrorKind::BadRequest) => {
+            return (DefinitionState::TooOld, "its broker needs release 0.8.0 or later".to_owned());
+        }
+        Some(ErrorKind::Unavailable | ErrorKind::NotEnabled | ErrorKind::UnknownSite) => DefinitionState::Waiting,
+        Some(ErrorKind::SubjectsOverlap | ErrorKind::StreamClosed) => DefinitionState::Conflict,
+        _ => DefinitionState::Refused,
+    };
+    (state, reason_text(error.description.as_bytes()))
+}

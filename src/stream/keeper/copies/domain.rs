@@ -1,0 +1,82 @@
+//! Handles the name of a *site*, a tenant's further stream store on one broker, in subjects and responses. NATS clients know this
+//! name as a JetStream domain.
+//!
+//! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead back to it.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::name::SiteName;
+use glocal_core::site::{Addressed, is_of_bucket, site_form};
+
+use crate::keeper::{Answer, Keeper, Operation};
+
+/// Place of a store among those of its tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sites {
+    /// Name of this store, or `None` for the home.
+    pub own: Option<SiteName>,
+    /// Names of all sites of the tenant.
+    pub all: Vec<SiteName>,
+}
+
+impl Sites {
+    /// Returns the name of this store: that of its site, or `home`.
+    pub(in crate::keeper) fn own_name(&self) -> &str {
+        SiteName::store_name(self.own.as_ref())
+    }
+
+    /// Returns true if the tenant has a store with this name.
+    pub(in crate::keeper) fn has(&self, store: &str) -> bool {
+        store == SiteName::HOME || store == self.own_name() || self.all.iter().any(|site| site.as_str() == store)
+    }
+}
+
+impl Keeper {
+    /// Returns the name of the site that the keeper serves, or `None` at the home.
+    pub(in crate::keeper) fn site(&self) -> Option<&str> {
+        self.sites.own.as_ref().map(SiteName::as_str)
+    }
+
+    /// Returns the name of the site, or `home`.
+    pub(in crate::keeper) fn store_name(&self) -> &str {
+        self.sites.own_name()
+    }
+
+    /// Returns the form in which an acknowledgement or an answer to flow control reaches this store.
+    pub(in crate::keeper) fn own_form(&self, home_form: String) -> String {
+        match self.site() {
+            Some(site) => site_form(site, &home_form),
+            None => home_form,
+        }
+    }
+
+    /// Returns true if a subject that a client has got from some store leads to this one.
+    pub(in crate::keeper) fn is_own_form(&self, subject: &str) -> bool {
+        Addressed::parse(subject).map_or(SiteName::HOME, |addressed| addressed.store) == self.store_name()
+    }
+
+    /// Answers a publish to a bucket that this store lacks. With sites, such a publish can name its store, and then has no
+    /// other responder.
+    pub(in crate::keeper) fn answer_without_bucket(&mut self, operation: &Operation) {
+        if self.sites.all.is_empty() || !is_of_bucket(&operation.subject) {
+            return;
+        }
+        let Some(to) = operation.reply.clone() else {
+            self.lost.refused += 1;
+            return;
+        };
+        let of_mirror = self.refusal_of_mirror(&operation.subject).filter(|_| operation.rights.is_own());
+        let refusal = of_mirror.and_then(|(mirror, error)| operation.refusal(&error, &mirror));
+        self.output.answers.push(refusal.unwrap_or_else(|| Answer::no_responders(to, &operation.subject)));
+    }
+
+    /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other operation.
+    pub(in crate::keeper) fn refuse_unknown_site(&mut self, operation: &Operation) -> bool {
+        let Some(addressed) = Addressed::parse(&operation.subject) else { return false };
+        let error =
+            if operation.rights.is_own() { ApiError::unknown_site(addressed.store) } else { ApiError::not_permitted() };
+        let at_home = Operation { subject: addressed.home_form().into(), ..operation.clone() };
+        self.lost.refused += u64::from(at_home.is_publish() && at_home.reply.is_none());
+        self.output.answers.extend(at_home.refusal(&error, ""));
+        true
+    }
+}

@@ -1,0 +1,231 @@
+//! Stores and deletes the messages of *mirrors*: replicas that keep the sequences and times of their origin stream, so that the
+//! revisions in a key-value bucket stay valid.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
+use glocal_core::limits::{COPY_PATH_MAX, COPY_PAUSE_MS_MIN};
+use glocal_core::name::RawFilter;
+
+use super::aging::Aging;
+use super::source::Outcome;
+use crate::keeper::bounds::expiry::Ttl;
+use crate::keeper::consuming::consumer::Consumer;
+use crate::keeper::publishing::directives::{Directives, Header};
+use crate::keeper::publishing::room::{Allowance, Shape};
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{ConsumerId, Keeper, Progress, SourceId, StepError, StreamId};
+use crate::protocol::Message;
+use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
+
+impl Keeper {
+    /// Stores a message under its sequence at the origin, which must be above the last one.
+    pub(in crate::keeper) fn store_mirrored(
+        &mut self,
+        id: SourceId,
+        subject: Arc<str>,
+        message: &Message,
+    ) -> Result<Outcome, StepError> {
+        let stream = id.stream;
+        let config = &self.catalog.stream(stream)?.row.config;
+        let allows_rollups = config.allow_rollup_hdrs;
+        let ttl = Ttl::of_copy(&Directives::parse(&message.headers), config);
+        // The time 0 stands for no message.
+        let ns = message.ns.max(1);
+        let stored = Stored { subject, ns, headers: message.headers.clone(), payload: message.payload.clone() };
+        let admission = match self.admit_copy(id, stored) {
+            Ok(admission) => admission,
+            Err(stop) => return stop.into_outcome(),
+        };
+        // The gate removes a roll-up that would reach too far.
+        let rollup =
+            allows_rollups.then(|| Directives::parse(&admission.message().headers).text(Header::Rollup)).flatten();
+        let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
+        let shape = Shape::of_copied(admission.message(), &message.headers);
+        let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
+        if let Some(error) = self.lack_of_room(stream, &shape, allowance)? {
+            return Ok(Outcome::Full(shape, error));
+        }
+
+        self.leave_hole(stream, message.seq)?;
+        self.append_expiring(&admission, Entry { is_rollup: replaces_subject, ..Entry::default() }, ttl)?;
+        let state = self.state_mut(stream)?;
+        if replaces_subject {
+            state.unrecorded = state.unrecorded.max(state.first);
+        } else if replaces_all {
+            state.rollup = message.seq;
+        }
+        Ok(Outcome::Stored)
+    }
+
+    /// Makes `seq` the next sequence of a stream. The caller must append a message in the same step.
+    pub(in crate::keeper) fn leave_hole(&mut self, stream: StreamId, seq: u64) -> Result<(), StepError> {
+        if seq == self.state(stream)?.last + 1 {
+            return Ok(());
+        }
+        // The append must miss no row after this change.
+        self.cache.block(stream, seq)?;
+        if self.catalog.stream(stream)?.is_loaded {
+            self.resume(stream)?;
+        }
+        let state = self.state_mut(stream)?;
+        state.last = seq - 1;
+        if state.messages == 0 {
+            state.first = seq;
+        }
+        Ok(())
+    }
+
+    /// Deletes the messages in a range, one in each step.
+    pub(in crate::keeper) fn delete_range(
+        &mut self,
+        stream: StreamId,
+        range: &RangeInclusive<u64>,
+    ) -> Result<Progress, StepError> {
+        let first = self.entries(stream, *range.start())?.first().map(|entry| entry.seq);
+        match first.filter(|seq| range.contains(seq)) {
+            Some(seq) => self.remove(stream, seq).map(|_| Progress::More),
+            None => Ok(Progress::Done(())),
+        }
+    }
+
+    /// Empties a mirror whose origin has another history, and returns its new copy.
+    ///
+    /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the place of the
+    /// mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that their values are void.
+    pub(in crate::keeper) fn reset_mirror(&mut self, id: SourceId) -> Result<SourceId, StepError> {
+        let stream = StreamId(self.catalog.next_number()?);
+        let consumers = self.renew_consumers(id.stream, stream)?;
+        let old = self.catalog.stream(id.stream)?;
+        let row = StreamRow::new(old.row.config.clone(), self.clock.ns.max(old.row.created_ns + 1));
+        let row = StreamRow { mapped_by: old.row.mapped_by.clone(), maybe_missed: old.row.maybe_missed.clone(), ..row };
+        let row = StreamRow { defined: old.row.defined.clone(), ..row };
+        let aging = Aging { expired_ns: 0, ..old.aging };
+        let new = Stream::new(row, old.filters.clone(), StateRow { first: 1, ..StateRow::default() });
+
+        let mut source = self.sources.remove(id).ok_or_else(ApiError::stream_not_found)?;
+        self.cache.touch(id.key());
+        self.discard_stream(id.stream)?;
+        self.put_stream(stream, Stream { aging, ..new });
+        for mut consumer in consumers {
+            let consumer_id = consumer.id;
+            consumer.restart(0, Pending::default(), &mut self.cache);
+            self.put_consumer(consumer);
+            self.open_push(consumer_id);
+        }
+
+        let id = SourceId { stream, ..id };
+        source.row.position = None;
+        self.sources.all.insert(id, source);
+        self.cache.touch(id.key());
+        // Limit the rate of resets: each one leaves a deleted stream for the garbage collector.
+        self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
+        Ok(id)
+    }
+
+    /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a status after
+    /// which clients pull again.
+    fn renew_consumers(&mut self, old: StreamId, new: StreamId) -> Result<Vec<Consumer>, ApiError> {
+        let mut successors = Vec::new();
+        let late_floor = self.catalog.tenant.delivery;
+        for consumer in self.catalog.consumers_of_mut(old).filter(|consumer| consumer.outlives_history()) {
+            if !consumer.row.config.is_push() {
+                let pulls = std::mem::take(&mut consumer.pulls);
+                self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(StatusLine::LeadershipChange)));
+            }
+            let id = ConsumerId { stream: new, ..consumer.id };
+            let mut successor = Consumer::new(id, consumer.row.clone(), consumer.filters.to_vec(), self.now);
+            successor.late_floor = late_floor;
+            successors.push(successor);
+        }
+        self.cache.visit(16 * successors.len());
+        Ok(successors)
+    }
+
+    /// Returns the streams whose messages a mirror has, as `stream@site` and the farthest first. Other streams have none.
+    pub(in crate::keeper) fn upstream(&self, stream: StreamId) -> Vec<String> {
+        let is_mirror = self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.mirror.is_some());
+        let Some((_, source)) = self.sources.of(stream).next().filter(|_| is_mirror) else { return Vec::new() };
+        let too_far = (source.upstream.len() + 1).saturating_sub(COPY_PATH_MAX);
+        source.upstream.iter().skip(too_far).cloned().chain([source.origin_name(&self.sites)]).collect()
+    }
+
+    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be ahead.
+    pub(in crate::keeper) const fn born_ns(&self, stream: &Stream, ns: u64) -> u64 {
+        if stream.row.config.mirror.is_some() { ns } else { self.clock.past(ns) }
+    }
+
+    /// Refuses a search of a bucket's mirror for subjects with the mirror's own name, if it has those of another one. NATS clients
+    /// derive the subjects from the name, and would take the bucket for empty.
+    pub(in crate::keeper) fn check_bucket_name(&self, stream: StreamId, filters: &[RawFilter]) -> Result<(), ApiError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.name != config.name) else { return Ok(()) };
+        let Some(subjects) = origin.bucket_subjects() else { return Ok(()) };
+        let is_own = |filter: &RawFilter| stream_of_bucket(filter.as_str()).is_some_and(|name| name == config.name);
+        let has_own = || {
+            let is_namesake = |full: &String| full.rsplit_once('@').is_some_and(|(name, _)| name == config.name);
+            origin.rules().any(|(_, renamed)| !renamed.is_empty()) || self.upstream(stream).iter().any(is_namesake)
+        };
+        if !filters.iter().any(is_own) || has_own() {
+            return Ok(());
+        }
+        Err(ApiError::stream_config(format!(
+            "the mirror '{}' has the subjects '{subjects}': for this client, it needs the name of its origin, '{}'",
+            config.name, origin.name
+        )))
+    }
+
+    /// Returns the refusal of a publish to a bucket of which this store has only a mirror.
+    pub(in crate::keeper) fn refusal_of_mirror(&self, subject: &str) -> Option<(String, ApiError)> {
+        let name = stream_of_bucket(subject)?;
+        let origin = self.catalog.stream(self.catalog.stream_id(&name).ok()?).ok()?.row.config.mirror.as_ref()?;
+        let store = origin.store().unwrap_or(self.sites.own_name());
+        let reason = format!(
+            "'{name}' is a mirror, and nothing was stored: write to its origin '{}' in the domain '{store}'",
+            origin.name
+        );
+        Some((name, ApiError::new(ErrorKind::BadRequest, reason)))
+    }
+
+    /// Returns the name of the mirror that answers direct gets for a stream that this store lacks.
+    pub(in crate::keeper) fn direct_mirror(&mut self, name: &str) -> Option<String> {
+        if self.sources.all.is_empty() || self.catalog.stream_id(name).is_ok() {
+            return None;
+        }
+        self.cache.visit(self.catalog.streams.len());
+        let mut configs = self.catalog.streams.values().filter(|one| !one.row.is_deleted).map(|one| &one.row.config);
+        let mirror =
+            configs.find(|config| config.mirror_direct && config.mirror.as_ref().is_some_and(|of| of.name == name));
+        mirror.map(|config| config.name.clone())
+    }
+}
+
+impl Stream {
+    /// Returns true for the mirror of a bucket or object store whose subjects overlap `wanted`.
+    pub(in crate::keeper) fn mirrors_bucket(&self, wanted: &RawFilter) -> bool {
+        let Some(subjects) = self.row.config.mirror.as_ref().and_then(|origin| origin.bucket_subjects()) else {
+            return false;
+        };
+        self.filters.iter().any(|filter| if filter.as_str() == ">" { &subjects } else { filter }.overlaps(wanted))
+    }
+}
+
+impl Consumer {
+    /// Returns true if the consumer stays when its mirror is reset. The consumer of a downstream source or mirror does not, because
+    /// that copy must notice the reset.
+    fn outlives_history(&self) -> bool {
+        self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
+    }
+}
+
+/// Returns the name of the stream that clients expect for a subject of a bucket or object store.
+fn stream_of_bucket(subject: &str) -> Option<String> {
+    let (kind, rest) = subject.split_once('.')?;
+    let (bucket, _) = rest.split_once('.')?;
+    match kind {
+        "$KV" => Some(format!("KV_{bucket}")),
+        "$O" => Some(format!("OBJ_{bucket}")),
+        _ => None,
+    }
+}

@@ -1,0 +1,92 @@
+//! Adds the *origin's state* to a replication batch at the sending end. It has facts about the replicated stream (the *origin*): its clock,
+//! its epochs (*lives*), and the number of messages that a restore has left.
+//!
+//! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position names. The
+//! origin counts its messages of these lives after the position. If there are fewer, a restore has lost the others.
+
+use glocal_core::jetstream::ApiError;
+
+use super::history::Continuation;
+use super::recount::messages_of;
+use crate::keeper::reading::walk::Walk;
+use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId, done};
+use crate::protocol::{CopyBatch, Mode, OriginState, Position, Report, Request};
+
+/// Two upper bounds for [`OriginState::kept`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Kept {
+    /// Number of sequences between the position and the end of the latest common life.
+    sequences: u64,
+    /// Number of matching messages after the position, without those of later lives before `next`.
+    messages: u64,
+    /// First and last sequence of later lives that is yet to be searched.
+    next: u64,
+    last: u64,
+}
+
+impl Keeper {
+    /// Returns the origin's state for any batch of a run, or `None` if the copy cannot read one.
+    pub(super) fn origin_state(&self, stream: StreamId, number: u64) -> Result<Option<OriginState>, ApiError> {
+        let clock_ns = self.aging_ns(self.catalog.stream(stream)?);
+        Ok((number & Request::TAKES_OUTLOOK != 0).then(|| OriginState { clock_ns, ..OriginState::default() }))
+    }
+
+    /// Gives a batch the origin's state. `before` is the position that the batch follows.
+    pub(super) fn add_origin_state(
+        &mut self,
+        id: ConsumerId,
+        before: Option<&Position>,
+        batch: &mut CopyBatch,
+    ) -> Result<(), ApiError> {
+        let run = self.served_run(id)?;
+        let kept = run.kept.take();
+        let gaps = run.cursor.as_mut().map_or(0, |cursor| std::mem::take(&mut cursor.gaps));
+        let Some(mut origin_state) = self.origin_state(id.stream, batch.number)? else { return Ok(()) };
+        origin_state.gaps = gaps;
+        origin_state.kept = kept.map(|kept| kept.sequences.min(kept.messages));
+        let consumer = self.catalog.consumer(id)?;
+        let Some(row) = &consumer.row.copy else { return Ok(()) };
+        let deletions = &row.deletions;
+        let is_reported = batch.position.report == Report { id: deletions.report, is_partial: false };
+        if !deletions.noted.is_empty() || !(deletions.reported.is_empty() || is_reported) {
+            origin_state.holds = Some(if consumer.filters.is_empty() { self.state(id.stream)?.messages } else { 0 });
+        }
+        if row.mode != Mode::Bucket && !before.is_some_and(|before| before.has_lives_of(&batch.position)) {
+            origin_state.lives = self.all_lives(id.stream)?;
+        }
+        batch.origin_state = Some(origin_state);
+        Ok(())
+    }
+
+    /// Begins to compute `OriginState::kept`, once the consumer is at the beginning of its run. Returns `None` if the copy has no use for it.
+    pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());
+        let row = consumer.row.copy.as_ref().filter(|row| row.mode != Mode::Bucket);
+        let (Some(position), Some(row), Some(life)) = (position, row, from.life) else { return Ok(None) };
+        // A recount reports the loss of awaited messages itself, so they must not count a second time.
+        let (awaited, heard) = consumer.awaited(from).filter(|_| !consumer.has_count(from)).unwrap_or((0, from.after));
+        let sequences = awaited + life.end.saturating_sub(heard);
+        // Schedules leave the count, although they were part of the lag.
+        if row.count_id != position.match_count.id || self.may_skip_schedules(id)? {
+            return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
+        }
+        let messages = consumer.matched().saturating_sub(position.match_count.messages);
+        let last = if sequences == 0 { 0 } else { self.state(id.stream)?.last };
+        Ok(Some(Kept { sequences, messages, next: life.end.saturating_add(1), last }))
+    }
+
+    /// Takes the messages of later lives out of the count.
+    pub(super) fn count_kept(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let spans = self.spans(id.stream)?;
+        let consumer = self.catalog.consumer_mut(id)?;
+        let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut()).filter(|kept| kept.next <= kept.last);
+        let Some(Kept { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
+        done!(Walk::new(spans, &consumer.filters, *last).counting().run(&mut self.cache, next, |met| {
+            *messages = messages.saturating_sub(messages_of(&met));
+            true
+        })?);
+        *last = 0;
+        Ok(Progress::Done(()))
+    }
+}

@@ -1,0 +1,294 @@
+//! Holds the sending end's state of one *run*: the series of replication batches that a stream (the *origin*) sends in response to a
+//! request of a source or mirror (the *copy*).
+//!
+//! The state has the next batch (the *draft*) and the flow control window of unacknowledged batches. It is not stored. The *mark* of
+//! a position is its digest.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::limits::{
+    COPY_CONFIRMATION_MS, COPY_FAST_LINK_MS, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_RUN_MS,
+    COPY_WINDOW_BYTES_MAX, COPY_WINDOW_BYTES_MIN, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS,
+};
+use glocal_core::time::Time;
+
+use super::history::Continuation;
+use super::origin_state::Kept;
+use super::recount::Recount;
+use super::rights::Creator;
+use crate::clock::earliest;
+use crate::keeper::{Address, Answer, Quota, Rights};
+use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
+
+/// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
+const BATCH_OVERHEAD_BYTES: usize = 512;
+
+pub(in crate::keeper) struct Run {
+    pub(super) number: u64,
+    mode: Mode,
+    pub(in crate::keeper) to: Address,
+    /// Client on whose behalf the copy reads, as the latest request names it.
+    pub(super) creator: Arc<Creator>,
+    /// Beginning of the run, until the first batch has left.
+    pub(super) from: Option<Continuation>,
+    /// Position after the last batch, or that of the first request.
+    pub(super) position: Option<Position>,
+    /// Last sequence that the copy has confirmed. The consumer follows it in steps.
+    pub(super) confirmed: u64,
+    /// Place of the next batch. It is unknown until the consumer stands at the beginning of the run.
+    pub(super) cursor: Option<Cursor>,
+    /// Count of the messages that the origin still has of those that the copy awaits. From it, the first batch shows the copy how
+    /// many a restore has lost.
+    pub(super) kept: Option<Kept>,
+    pub(super) draft: Draft,
+    pub(super) window: Window,
+    pub(super) packer: Packer,
+    /// Deadline for the next batch, which leaves then even if it is empty. It is `None` if no batch is owed.
+    pub(super) answers_at: Option<Time>,
+    /// Earliest time for a batch that is not full.
+    pub(super) lingers_until: Time,
+    pub(super) ends_at: Time,
+    pub(super) reporting: Reporting,
+    /// True while deletions go before messages, because the mirror has no room.
+    pub(super) makes_room: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cursor {
+    /// Last sequence that was looked at.
+    pub(super) through: u64,
+    /// Number of matching messages after it.
+    pub(super) unsent: u64,
+    /// Number of schedules up to it that were left out, and that are still pending at the consumer.
+    pub(super) schedules: u64,
+    /// Number of matching messages that earlier batches have carried or have called missed.
+    pub(super) accounted: u64,
+    /// Number of missed messages that the consumer has not counted.
+    pub(super) uncounted: u64,
+    /// Number of deleted messages of which nobody knows if they have matched.
+    pub(super) gaps: u64,
+    /// Search that computes `uncounted` and `gaps`, while it runs.
+    pub(super) recount: Option<Recount>,
+}
+
+/// Contents of the next batch.
+#[derive(Default)]
+pub(super) struct Draft {
+    /// Rights of the creator, as they were when the draft began.
+    pub(super) rights: Option<Arc<dyn Rights>>,
+    pub(super) messages: Vec<Message>,
+    pub(super) bytes: usize,
+    pub(super) deleted: Vec<RangeInclusive<u64>>,
+    /// True if the batch has the end of a report of deletions.
+    pub(super) ends_report: bool,
+    pub(super) is_full: bool,
+}
+
+/// Progress of the reports of deletions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reporting {
+    /// Report to which `next` belongs.
+    pub(super) id: u64,
+    /// First sequence that is not reported. It is `None` when the report is complete.
+    pub(super) next: Option<u64>,
+    /// Number of messages that the report has passed.
+    pub(super) passed: u64,
+    /// Earliest time for the next report.
+    pub(super) rests_until: Time,
+}
+
+/// Batches that are not confirmed.
+#[derive(Debug)]
+pub(super) struct Window {
+    /// Mark of the confirmed position.
+    confirmed: u64,
+    under_way: VecDeque<Sent>,
+    used_bytes: usize,
+    size_bytes: usize,
+    /// Limit that the copy has asked for.
+    asked_bytes: usize,
+    /// Encoded size of the largest batch that was recently confirmed in time, in bytes, and the time at which this estimate expires.
+    carried_bytes: usize,
+    carried_until: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    /// Mark of the position after the batch.
+    mark: u64,
+    bytes: usize,
+    /// Size on the link.
+    encoded_bytes: usize,
+    at: Time,
+}
+
+impl Run {
+    pub(in crate::keeper) const fn is_of_marked(&self) -> bool {
+        self.number & Request::OF_MARKED != 0
+    }
+
+    pub(super) fn new(request: &Request, to: Address, creator: Arc<Creator>, from: Continuation, now: Time) -> Self {
+        Self {
+            number: request.number,
+            mode: request.mode,
+            to,
+            creator,
+            from: Some(from),
+            position: request.position.clone(),
+            confirmed: from.after,
+            cursor: None,
+            kept: None,
+            draft: Draft::default(),
+            window: Window::new(request),
+            packer: Packer::default(),
+            // The first batch shows the copy its lag, and that the origin is there.
+            answers_at: Some(now),
+            lingers_until: now,
+            ends_at: now.plus_millis(COPY_RUN_MS),
+            reporting: Reporting::default(),
+            makes_room: request.window_bytes == Request::NO_ROOM,
+        }
+    }
+
+    /// Takes a further request. Returns false if its position is not one of this run.
+    pub(super) fn renew(&mut self, request: &Request, creator: &Arc<Creator>, now: Time) -> bool {
+        let mark = Position::mark(request.position.as_ref());
+        // The position of the first request may belong to a lost history, so it confirms nothing here.
+        let has_progress = mark != self.window.confirmed;
+        if has_progress {
+            if !self.window.confirm(mark, now) {
+                return false;
+            }
+            self.confirmed = request.position.as_ref().map_or(0, Position::through);
+        }
+        self.window.asked_bytes = asked_bytes(request);
+        self.creator = Arc::clone(creator);
+        // A copy repeats its request if it misses a batch.
+        let is_repeat = !has_progress && self.answers_at.is_some();
+        if self.is_metered() && !is_repeat && self.window.under_way.is_empty() {
+            self.answers_at = Some(next_multiple(now, METERED_REST_MS));
+            self.ends_at = now.plus_millis(METERED_LEASE_MS);
+        } else {
+            self.answers_at = earliest(self.answers_at, Some(next_multiple(now, COPY_IDLE_MS)));
+            self.ends_at = now.plus_millis(COPY_RUN_MS);
+        }
+        true
+    }
+
+    /// Sets the times of the next batch, after the window has counted one.
+    pub(super) fn note_batch(&mut self, has_messages: bool, was_full: bool, now: Time) {
+        let gathers = self.is_metered() && self.mode == Mode::Source && !was_full;
+        let linger_ms = if gathers { METERED_LINGER_MS } else { COPY_LINGER_MS };
+        self.lingers_until = now.plus_millis(if has_messages { linger_ms } else { 0 });
+        self.answers_at = None;
+        if self.is_metered() && !self.window.under_way.is_empty() {
+            // An idle copy on a metered edge would not notice the loss of this batch. The next one reveals it.
+            self.answers_at = Some(now.plus_millis(2 * COPY_IDLE_MS));
+        }
+    }
+
+    pub(in crate::keeper) const fn is_metered(&self) -> bool {
+        self.number & Request::METERED != 0
+    }
+
+    /// Returns the estimated memory of the run without its draft, in bytes.
+    pub(in crate::keeper) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.creator.bytes()
+    }
+
+    /// Returns a batch that follows no position, so that the copy asks again at once.
+    pub(in crate::keeper) fn interruption(&self, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
+        let batch = CopyBatch { number: self.number, previous: 1, ..CopyBatch::default() };
+        answers(&self.to, batch.encode(payload_bytes as usize))
+    }
+
+    /// Returns the payloads of the next batch. [`Window::send`] must have counted it before.
+    pub(super) fn encode(&mut self, batch: &CopyBatch, quota: &Quota, now: Time) -> Vec<Bytes> {
+        let packs = quota.compresses && self.number & Request::TAKES_PACKED != 0;
+        let part_bytes = self.window.part_bytes(now).min(quota.payload_bytes as usize);
+        let parts = batch.encode_with(packs.then_some(&mut self.packer), part_bytes);
+        if let Some(sent) = self.window.under_way.back_mut().filter(|sent| sent.encoded_bytes == 0) {
+            sent.encoded_bytes = parts.iter().map(Bytes::len).sum();
+        }
+        parts
+    }
+}
+
+/// Returns the messages that carry a batch.
+pub(super) fn answers(to: &Address, parts: Vec<Bytes>) -> impl Iterator<Item = Answer> + use<> {
+    let to = to.clone();
+    parts.into_iter().map(move |part| Answer { is_delivery: true, ..Answer::plain(to.clone(), part) })
+}
+
+impl Window {
+    fn new(request: &Request) -> Self {
+        Self {
+            confirmed: Position::mark(request.position.as_ref()),
+            under_way: VecDeque::new(),
+            used_bytes: 0,
+            size_bytes: COPY_WINDOW_BYTES_MIN,
+            asked_bytes: asked_bytes(request),
+            carried_bytes: 0,
+            carried_until: Time::default(),
+        }
+    }
+
+    /// Returns true if a further batch may leave. The last one may exceed the window, as a message may be larger than any window.
+    pub(super) fn has_room(&self) -> bool {
+        self.used_bytes < self.size_bytes.min(self.asked_bytes)
+    }
+
+    /// Returns the size of a part that arrives within a few seconds. On a fast link, batches need no parts, which would cost time.
+    fn part_bytes(&self, now: Time) -> usize {
+        let carried_bytes = if now < self.carried_until { self.carried_bytes } else { 0 };
+        (2 * carried_bytes).max(COPY_PART_BYTES)
+    }
+
+    /// Counts a batch that has changed the position.
+    pub(super) fn send(&mut self, mark: u64, contents_bytes: usize, now: Time) {
+        let bytes = contents_bytes + BATCH_OVERHEAD_BYTES;
+        self.used_bytes += bytes;
+        self.under_way.push_back(Sent { mark, bytes, encoded_bytes: 0, at: now });
+    }
+
+    /// Frees the batches up to a position. Returns false if no batch has this position.
+    fn confirm(&mut self, mark: u64, now: Time) -> bool {
+        let Some(last) = self.under_way.iter().position(|sent| sent.mark == mark) else { return false };
+        // A window that is hardly used says nothing about the link.
+        let is_tried = 2 * self.used_bytes >= self.size_bytes;
+        for sent in self.under_way.drain(..=last) {
+            self.used_bytes -= sent.bytes;
+            let is_late = now > sent.at.plus_millis(COPY_CONFIRMATION_MS);
+            if !is_late && (sent.encoded_bytes >= self.carried_bytes || now >= self.carried_until) {
+                self.carried_bytes = sent.encoded_bytes;
+                self.carried_until = now.plus_millis(COPY_FAST_LINK_MS);
+            }
+            if is_late {
+                self.size_bytes = self.size_bytes.saturating_sub(sent.bytes / 2).max(COPY_WINDOW_BYTES_MIN);
+            } else if is_tried {
+                self.size_bytes = (self.size_bytes + sent.bytes).min(COPY_WINDOW_BYTES_MAX);
+            }
+        }
+        self.confirmed = mark;
+        true
+    }
+}
+
+/// All idle copies get their answers at the same moments, so that they share packets and wake each broker once.
+const fn next_multiple(now: Time, interval_ms: u64) -> Time {
+    Time::from_millis((now.as_millis() / interval_ms + 1) * interval_ms)
+}
+
+fn asked_bytes(request: &Request) -> usize {
+    usize::try_from(request.window_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "run {} at {:?}, confirmed up to {}", self.number, self.cursor, self.confirmed)
+    }
+}

@@ -1,0 +1,328 @@
+//! Fills the replication batches for a source or mirror, with one message in each step, and sends them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
+use glocal_core::time::Time;
+use serde_json::json;
+
+use super::run::{Cursor, Draft, Run, answers};
+use crate::clock::earliest;
+use crate::config::Retention;
+use crate::keeper::publishing::messages::READ_AHEAD;
+use crate::keeper::reading::walk::Walk;
+use crate::keeper::requests::answers::error_json;
+use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
+use crate::protocol::{CopyBatch, Life, MatchCount, Message, Mode, Position, Report};
+use crate::rows::{Entry, Stored};
+
+/// Cost of the encoding of a batch without contents, see [`Keeper::take_cost`].
+const BATCH_COST: u64 = 256;
+
+impl Keeper {
+    /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the run.
+    pub(in crate::keeper) fn maintain_copy(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        let result = match self.serve_run(id) {
+            Err(StepError::Refused(error)) => {
+                if let Some(run) = self.catalog.consumer_mut(id)?.run.take() {
+                    let refusal = json!({ "error": error_json(&error) }).to_string();
+                    // The refusal must not overtake the batches before it.
+                    self.output.answers.push(Answer { is_delivery: true, ..Answer::plain(run.to, refusal) });
+                }
+                Ok(Progress::Done(None))
+            }
+            result => result,
+        };
+        self.catalog.recount(id);
+        result
+    }
+
+    fn serve_run(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        let now = self.now;
+        let Some(run) = &self.catalog.consumer(id)?.run else { return Ok(Progress::Done(None)) };
+        let Run { confirmed, ends_at, from, cursor, .. } = **run;
+        let is_congested = self.flow.is_congested(run.to.origin);
+        done!(self.follow_confirmation(id, confirmed)?);
+        if ends_at <= now {
+            // An idle copy on a metered edge would not notice the end.
+            if let Some(run) = self.catalog.consumer_mut(id)?.run.take().filter(|run| run.is_metered()) {
+                self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+            }
+            return Ok(Progress::Done(None));
+        }
+        if is_congested {
+            self.agenda.blocked.insert(id);
+            return Ok(Progress::Done(Some(ends_at)));
+        }
+        if let (Some(from), None) = (from, cursor) {
+            self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
+            self.served_run(id)?.kept = self.first_kept(id, from)?;
+        }
+        done!(self.search_gaps(id)?);
+        done!(self.count_kept(id)?);
+
+        let has_room = self.served_run(id)?.window.has_room();
+        let mut next = None;
+        if has_room {
+            next = done!(self.fill(id)?);
+        }
+        let run = self.served_run(id)?;
+        let draft = &run.draft;
+        let sends_at = match (has_room, draft.is_full, draft.messages.is_empty()) {
+            (true, true, _) => Some(now),
+            (true, false, false) => earliest(Some(run.lingers_until), run.answers_at),
+            _ => run.answers_at,
+        };
+        if sends_at.is_none_or(|time| time > now) {
+            return Ok(Progress::Done([next, sends_at, Some(ends_at)].into_iter().flatten().min()));
+        }
+        if has_room {
+            self.send_draft(id)?;
+        } else {
+            self.send_sign_of_life(id)?;
+        }
+        Ok(Progress::More)
+    }
+
+    pub(super) fn served_run(&mut self, id: ConsumerId) -> Result<&mut Run, ApiError> {
+        self.catalog.consumer_mut(id)?.run.as_deref_mut().ok_or_else(ApiError::consumer_not_found)
+    }
+
+    fn cursor_mut(&mut self, id: ConsumerId) -> Result<&mut Cursor, ApiError> {
+        self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)
+    }
+
+    /// Moves the cursor over the next matching message.
+    fn pass_unsent(&mut self, id: ConsumerId, seq: u64) -> Result<(), ApiError> {
+        let cursor = self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)?;
+        cursor.through = seq;
+        cursor.unsent = self.cache.lowered(cursor.unsent, 1);
+        Ok(())
+    }
+
+    /// Adds to the next batch until it is full, or nothing is left. Returns the next deadline, if any.
+    fn fill(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
+        let has_unsent = self.cursor_mut(id)?.unsent > 0;
+        let run = self.served_run(id)?;
+        if run.makes_room && !run.draft.is_full {
+            if let Some(next_report) = done!(self.add_deletions(id)?) {
+                return Ok(Progress::Done(Some(next_report)));
+            }
+            self.served_run(id)?.makes_room = false;
+        }
+        let draft = &mut self.served_run(id)?.draft;
+        // A batch has either messages or deletions.
+        draft.is_full |= has_unsent && !draft.deleted.is_empty();
+        if draft.is_full {
+            return Ok(Progress::Done(None));
+        }
+        if has_unsent {
+            done!(self.add_message(id)?);
+            return Ok(Progress::More);
+        }
+        if draft.messages.is_empty() { self.add_deletions(id) } else { Ok(Progress::Done(None)) }
+    }
+
+    /// Adds the next matching message to the draft, or finds that the draft has no room for it.
+    fn add_message(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let Some(entry) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
+        let seq = entry.seq;
+        if self.catalog.consumer(id)?.is_of_source() && self.is_schedule(id.stream, &entry)? {
+            self.pass_unsent(id, seq)?;
+            self.cursor_mut(id)?.schedules += 1;
+            return Ok(Progress::Done(()));
+        }
+        done!(self.expire_before_delivery(id.stream, seq)?);
+        let message = match self.message(id.stream, seq, READ_AHEAD) {
+            Ok(message) => message,
+            Err(StepError::Refused(_)) => return self.pass_damaged(id, seq).map(Progress::Done),
+            Err(missing) => return Err(missing),
+        };
+
+        let rights = self.draft_rights(id)?;
+        let message = Self::release_to_copy(message, &*rights);
+        let message =
+            message.map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
+        let run = self.served_run(id)?;
+        let draft = &mut run.draft;
+        // A stream can hold subjects that its configuration does not name. The messages before such a one leave first.
+        let ends_draft = message.as_ref().is_none_or(|message| draft.bytes + message.bytes() > COPY_BATCH_BYTES);
+        if ends_draft && !draft.messages.is_empty() {
+            draft.is_full = true;
+            return Ok(Progress::Done(()));
+        }
+        let Some(message) = message else {
+            return Err(run.creator.forbidden(&format!("read the subject of the message {seq}")).into());
+        };
+        draft.bytes += message.bytes();
+        draft.messages.push(message);
+        draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;
+        self.pass_unsent(id, seq)?;
+        Ok(Progress::Done(()))
+    }
+
+    /// Moves the cursor up to the next matching message, and returns it.
+    fn next_unsent(&mut self, id: ConsumerId) -> Result<Progress<Option<Entry>>, StepError> {
+        let spans = self.spans(id.stream)?;
+        let last = self.state(id.stream)?.last;
+        let through = self.cursor_mut(id)?.through;
+        let consumer = self.catalog.consumer(id)?;
+        let mut next = consumer.next_match.max(through + 1);
+        let found = Walk::new(spans, &consumer.filters, last).find(&mut self.cache, &mut next)?;
+        self.cursor_mut(id)?.through = next - 1;
+        Ok(found)
+    }
+
+    /// Leaves out a message that cannot be read, so that it counts as missed. Damage must not make a stream delete it.
+    fn pass_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
+        let config = &self.catalog.stream(id.stream)?.row.config;
+        if config.retention == Retention::Limits {
+            self.pass_unsent(id, seq)?;
+            return Ok(());
+        }
+        let reason = format!("the message {seq} of the stream '{}' is damaged: delete it to go on", config.name);
+        let draft = &mut self.served_run(id)?.draft;
+        draft.is_full = true;
+        if draft.messages.is_empty() { Err(ApiError::new(ErrorKind::Damaged, reason).into()) } else { Ok(()) }
+    }
+
+    /// Returns the rights of the creator. The first call for each batch checks them by the current rules.
+    fn draft_rights(&mut self, id: ConsumerId) -> Result<Arc<dyn Rights>, ApiError> {
+        let run = self.served_run(id)?;
+        if let Some(rights) = &run.draft.rights {
+            return Ok(Arc::clone(rights));
+        }
+        let creator = Arc::clone(&run.creator);
+        let consumer = self.catalog.consumer(id)?;
+        let name = consumer.row.config.name.clone();
+        let filters = Arc::clone(&consumer.filters);
+        let rights = self.creator_rights(id.stream, &name, &filters, &creator)?;
+        self.served_run(id)?.draft.rights = Some(Arc::clone(&rights));
+        Ok(rights)
+    }
+
+    fn send_draft(&mut self, id: ConsumerId) -> Result<(), StepError> {
+        self.draft_rights(id)?;
+        let position = self.next_position(id)?;
+        let is_bucket = self.catalog.consumer(id)?.is_of_bucket_mirror();
+        let cursor = self.cursor_mut(id)?;
+        let Cursor { unsent, accounted, uncounted, .. } = *cursor;
+        *cursor =
+            Cursor { through: position.through, accounted: position.match_count.messages, uncounted: 0, ..*cursor };
+
+        let now = self.now;
+        let run = self.served_run(id)?;
+        let Draft { messages, deleted, bytes, is_full, .. } = std::mem::take(&mut run.draft);
+        // Deletions that make room can lie beyond the position, where the mirror has nothing.
+        let deleted = deleted.into_iter().map(|range| *range.start()..=position.through.min(*range.end()));
+        let deleted: Vec<_> = deleted.filter(|range| !range.is_empty()).collect();
+        let missed = position.match_count.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
+        let previous = Position::mark(run.position.as_ref());
+        let mark = Position::mark(Some(&position));
+        if mark != previous {
+            run.window.send(mark, bytes + size_of_val(deleted.as_slice()), now);
+        }
+        run.note_batch(!messages.is_empty(), is_full, now);
+        let batch = CopyBatch {
+            number: run.number,
+            previous,
+            position,
+            restart: run.from.take().and_then(|from| from.restart),
+            lag: unsent,
+            missed: if is_bucket { 0 } else { missed },
+            upstream: self.upstream(id.stream),
+            messages,
+            deleted,
+            origin_state: None,
+        };
+        self.send_of_run(id, batch)
+    }
+
+    /// Returns the position after the draft.
+    fn next_position(&mut self, id: ConsumerId) -> Result<Position, ApiError> {
+        let Cursor { through, unsent, schedules, .. } = *self.cursor_mut(id)?;
+        let through = if unsent == 0 { through.max(self.state(id.stream)?.last) } else { through };
+        let lives = self.lives_through(id, through)?;
+        let erased = self.catalog.consumer_mut(id)?.serve_erased(&mut self.cache);
+
+        let consumer = self.catalog.consumer(id)?;
+        let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Err(ApiError::damaged()) };
+        let report = match &run.position {
+            _ if run.draft.ends_report || !run.draft.deleted.is_empty() => {
+                Report { id: run.reporting.id, is_partial: !run.draft.ends_report }
+            }
+            Some(position) if row.mode == Mode::Bucket => position.report,
+            _ => Report { id: row.deletions.confirmed, is_partial: false },
+        };
+        let match_count =
+            MatchCount { id: row.count_id, messages: consumer.matched().saturating_sub(unsent + schedules) };
+        self.with_horizon(
+            id,
+            Position { through, stream: self.stream_mark(id.stream)?, lives, match_count, report, erased },
+        )
+    }
+
+    fn with_horizon(&self, id: ConsumerId, mut position: Position) -> Result<Position, ApiError> {
+        if let Some(horizon) = self.catalog.consumer(id)?.next_horizon(self.state(id.stream)?.last) {
+            position.set_horizon(horizon);
+        }
+        Ok(position)
+    }
+
+    /// Returns the lives for a position that has passed a sequence.
+    fn lives_through(&mut self, id: ConsumerId, through: u64) -> Result<Vec<Life>, ApiError> {
+        let lives = self.lives(id.stream)?;
+        self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
+        Ok(lives.into_iter().map(|life| Life { end: life.end.min(through), ..life }).collect())
+    }
+
+    /// Answers a request while the window is full, with a batch without contents.
+    fn send_sign_of_life(&mut self, id: ConsumerId) -> Result<(), StepError> {
+        let unsent = self.cursor_mut(id)?.unsent;
+        let now = self.now;
+        let run = self.served_run(id)?;
+        run.answers_at = None;
+        let Some(before) = run.position.clone() else { return Ok(()) };
+        let previous = Position::mark(Some(&before));
+        // The position must name each life whose messages the lag counts.
+        let position = Position { lives: self.lives_through(id, before.through)?, ..before };
+        let position = self.with_horizon(id, position)?;
+        let mark = Position::mark(Some(&position));
+        let run = self.served_run(id)?;
+        if mark != previous {
+            run.window.send(mark, 0, now);
+        }
+        let lag = unsent + run.draft.messages.len() as u64;
+        let batch = CopyBatch {
+            number: run.number,
+            previous,
+            position,
+            lag,
+            upstream: self.upstream(id.stream),
+            ..CopyBatch::default()
+        };
+        self.send_of_run(id, batch)
+    }
+
+    fn send_of_run(&mut self, id: ConsumerId, mut batch: CopyBatch) -> Result<(), StepError> {
+        let run = self.served_run(id)?;
+        let (to, before) = (run.to.clone(), run.position.replace(batch.position.clone()));
+        self.add_origin_state(id, before.as_ref(), &mut batch)?;
+        let (quota, now) = (self.quota, self.now);
+        let run = self.served_run(id)?;
+        let parts = run.encode(&batch, &quota, now);
+        let cost = run.packer.take_cost();
+        self.cache.cost += cost;
+        self.answer_copy(&to, &batch, parts);
+        Ok(())
+    }
+
+    pub(super) fn answer_copy(&mut self, to: &Address, batch: &CopyBatch, parts: Vec<Bytes>) {
+        // The reads have paid for the messages.
+        self.cache.cost += BATCH_COST;
+        self.cache.visit(batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.lives.0.len()));
+        self.output.answers.extend(answers(to, parts));
+    }
+}

@@ -1,0 +1,90 @@
+//! Prevents loops in replication by recording the streams that a message has passed. It also handles the other headers that only
+//! stores write.
+//!
+//! A source adds its origin to the header `Glocal-Path`, and skips a message that has passed its own stream. So two streams can
+//! copy each other, and each has every message once. A stream that republishes a message adds itself.
+
+use bytes::Bytes;
+use glocal_core::home::{EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX};
+use glocal_core::sender;
+
+use crate::keeper::publishing::headers::{raw_value, value_in, without, without_sender};
+use crate::keeper::requests::advisory::reason_text;
+use crate::keeper::requests::answers::rewrite;
+
+/// Header of a copied message whose own headers have left no room for the path.
+const DROPPED_HEADER: &str = "Glocal-Headers-Dropped";
+/// Text between two streams of a path. No name has a space.
+const SEPARATOR: &str = ", ";
+
+/// Streams that a message has passed, each as `stream@site` and the first one first.
+#[derive(Debug)]
+pub(in crate::keeper) struct Path(Vec<String>);
+
+/// Decision of a stream about a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::keeper) enum PathVerdict {
+    Open,
+    Loop,
+    TooLong,
+}
+
+impl Path {
+    pub(in crate::keeper) fn of(block: &[u8]) -> Self {
+        let Some(value) = raw_value(block, PATH_HEADER) else { return Self(Vec::new()) };
+        Self(String::from_utf8_lossy(value).split(SEPARATOR).take(COPY_PATH_MAX).map(str::to_owned).collect())
+    }
+
+    /// Adds an origin, after the streams of which it is a mirror. Mirrors change no header.
+    pub(in crate::keeper) fn through(mut self, upstream: &[String], origin: String) -> Self {
+        self.0.extend(upstream.iter().cloned().chain([origin]));
+        self
+    }
+
+    pub(in crate::keeper) fn passage(&self, own: &str) -> PathVerdict {
+        if self.0.iter().any(|passed| passed == own) {
+            PathVerdict::Loop
+        } else if self.0.len() > COPY_PATH_MAX {
+            PathVerdict::TooLong
+        } else {
+            PathVerdict::Open
+        }
+    }
+
+    /// Returns the value of the header.
+    pub(in crate::keeper) fn text(&self) -> String {
+        // An origin chooses parts of the path, and must not begin a new line with them.
+        self.0.join(SEPARATOR).replace(char::is_control, " ")
+    }
+
+    /// Adds the path to the headers of a copied message. `place` is the value of `Nats-Stream-Source`.
+    pub(in crate::keeper) fn stamp(&self, block: &[u8], place: &str) -> Bytes {
+        const FRAME_BYTES: usize = SOURCE_HEADER.len() + PATH_HEADER.len() + 20;
+        let path = self.text();
+        let facts = [(SOURCE_HEADER, place), (PATH_HEADER, &path), (DROPPED_HEADER, "true")];
+        let [stamps @ .., _] = &facts;
+        if block.len() + place.len() + path.len() + FRAME_BYTES <= HEADERS_BYTES_MAX {
+            return rewrite(block, stamps, &[]);
+        }
+        // Stopping the copy instead would let any publisher hold up all later messages.
+        let kept = sender::read(block).and_then(|name| sender::with(&[], name)).unwrap_or_default();
+        let short = rewrite(&kept, &facts, &[]);
+        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite(&kept, &[(DROPPED_HEADER, "true")], &[]) }
+    }
+}
+
+/// Returns the headers of a stored message without those that stores have added.
+pub(in crate::keeper) fn without_stamps(block: &Bytes) -> Bytes {
+    without_sender(without(block, &[SOURCE_HEADER, PATH_HEADER]))
+}
+
+/// Refuses a publish that is meant for another store than `own`.
+pub(in crate::keeper) fn check_expected_site(block: &[u8], own: &str) -> Result<(), ApiError> {
+    let mut expected = block.split(|byte| *byte == b'\n').filter_map(|line| value_in(line, EXPECTED_SITE_HEADER));
+    match expected.find(|site| !site.is_empty() && *site != own.as_bytes()) {
+        Some(other) => Err(ApiError::wrong_site(&reason_text(other), own)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,322 @@
+//! Implements the receiving side of stream replication. A *copy* is the state for one replicated stream, its *origin*. A mirror has
+//! one copy, and a source has one for each *site* (a further store of the tenant) that it stands for.
+//!
+//! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each copy asks
+//! again from its position, without any client.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `plan` | makes and ends copies as the configurations say |
+//! | `requests` | asks, and takes the answers |
+//! | `arrivals` | unpacks them |
+//! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
+//! | `lives` | remembers the lives of the origin, for its restore |
+//! | `purges` | passes the purges of a bucket's mirror on to its origin |
+//! | `report` | shows the states |
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::site::ALL_SITES;
+use glocal_core::time::Time;
+
+use crate::config::{Origin, Transform};
+use crate::keeper::publishing::room::Shape;
+use crate::keeper::state::audit::Findings;
+use crate::keeper::{Keeper, Sites, SourceId, StreamId};
+use crate::protocol::{Assembly, CopyBatch, Message, Mode, Request};
+use crate::rows::SourceRow;
+
+mod arrivals;
+mod batches;
+mod lives;
+mod plan;
+mod purges;
+mod report;
+mod requests;
+
+pub(in crate::keeper) use batches::Outcome;
+pub use report::{CopyReport, CopyState, CopySums};
+
+/// Estimated memory of a copy without its batches, in bytes.
+pub(in crate::keeper) const SOURCE_BYTES: u64 = 1536;
+/// Estimated memory of a message or a range in a batch besides its contents, in bytes.
+const ITEM_BYTES: u64 = 128;
+
+/// Entry of a configuration, in the form that its copies use.
+#[derive(Debug)]
+pub(in crate::keeper) struct Plan {
+    /// Place of the entry in the configuration.
+    pub(in crate::keeper) index: usize,
+    pub(in crate::keeper) origin: Origin,
+    pub(in crate::keeper) transforms: Vec<Transform>,
+    pub(in crate::keeper) mode: Mode,
+}
+
+/// Reason why a copy does not get on.
+#[derive(Clone, Debug)]
+pub(in crate::keeper) struct Fault {
+    pub(in crate::keeper) state: CopyState,
+    pub(in crate::keeper) error: ApiError,
+}
+
+/// Activity of a copy.
+#[derive(Debug)]
+pub(in crate::keeper) enum Activity {
+    /// It asks at this time.
+    Paused(Time),
+    /// It asks when its stream has room for this message, and at the latest at this time.
+    Full(Shape, Time),
+    Running(Box<Run>),
+}
+
+/// Latest request of a copy, with the batches that it has brought and that are not stored yet.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Run {
+    pub(in crate::keeper) number: u64,
+    pub(in crate::keeper) began: Time,
+    /// Time of the last message from the origin.
+    pub(in crate::keeper) answered_at: Option<Time>,
+    /// Time at which the request is repeated if no message comes.
+    pub(in crate::keeper) repeats_at: Time,
+    pub(in crate::keeper) assembly: Assembly,
+    /// Batches from the first packed one on. They follow `batches`.
+    arrivals: VecDeque<arrivals::Arrival>,
+    pub(in crate::keeper) batches: VecDeque<CopyBatch>,
+    /// Estimated memory of both in bytes.
+    pub(in crate::keeper) batch_bytes: u64,
+    /// Number of the messages or ranges of the first batch that are done.
+    pub(in crate::keeper) done: usize,
+    /// Time since which the stream has had no room for the next message.
+    pub(in crate::keeper) blocked_since: Option<Time>,
+    /// True if a message has come since the last step.
+    pub(in crate::keeper) has_news: bool,
+    /// Clock of the origin in the latest batch since the last step.
+    pub(in crate::keeper) clock_ns: Option<u64>,
+    pub(in crate::keeper) refusal: Option<ApiError>,
+    /// True if an answer was lost, dropped or a refusal. The run ends after the batches before it.
+    pub(in crate::keeper) has_hole: bool,
+    /// True if an answer was dropped for lack of memory.
+    pub(in crate::keeper) has_overflowed: bool,
+    /// True if the run began although the stream had no room for the next message.
+    pub(in crate::keeper) began_full: bool,
+    /// True if a batch has followed the position.
+    pub(in crate::keeper) has_followed: bool,
+}
+
+impl Run {
+    pub(in crate::keeper) const fn is_metered(&self) -> bool {
+        self.number & Request::METERED != 0
+    }
+
+    pub(in crate::keeper) const fn is_of_marked(&self) -> bool {
+        self.number & Request::OF_MARKED != 0
+    }
+
+    /// Returns the number of messages that are not stored yet: those in the waiting batches, plus the lag in the last of them. It
+    /// stops before a batch that names other epochs (*lives*) of the origin than the first one does.
+    fn lag(&self) -> u64 {
+        let Some(first) = self.batches.front() else { return 0 };
+        let batches = self.batches.iter().take_while(|batch| batch.position.has_lives_of(&first.position));
+        let (held, left) = batches.fold((0, 0), |(held, _), batch| (held + batch.messages.len(), batch.lag));
+        left.saturating_add(held.saturating_sub(self.done) as u64)
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::keeper) struct Source {
+    pub(in crate::keeper) row: SourceRow,
+    /// `None` while the site has left the bundle. The position stays, so that its return repeats nothing.
+    pub(in crate::keeper) plan: Option<Arc<Plan>>,
+    pub(in crate::keeper) activity: Activity,
+    pub(in crate::keeper) fault: Option<Fault>,
+    /// Number of refusals since the last batch.
+    pub(in crate::keeper) refusals: u32,
+    /// Number of runs since the last batch whose answers were unreadable, or did not follow the position.
+    pub(in crate::keeper) fruitless_runs: u32,
+    /// Time of the last answer that was no refusal.
+    pub(in crate::keeper) heard_at: Option<Time>,
+    /// Time at which the copy was made or loaded.
+    pub(in crate::keeper) since: Time,
+    /// Number of messages that the origin had left for the copy at the last contact.
+    pub(in crate::keeper) lag: u64,
+    /// True if the mirror has expired messages whose time is not over at the origin.
+    pub(in crate::keeper) has_expired_early: bool,
+    /// True if the mirror of a bucket has messages whose deletion the origin has yet to report.
+    pub(in crate::keeper) has_surplus: bool,
+    /// Streams of which the origin is a mirror, see [`CopyBatch::upstream`].
+    pub(in crate::keeper) upstream: Vec<String>,
+    /// Part of [`Sources::held_bytes`].
+    counted_bytes: u64,
+}
+
+impl Source {
+    pub(in crate::keeper) fn new(row: SourceRow, now: Time) -> Self {
+        Self {
+            lag: row.lag,
+            row,
+            has_expired_early: false,
+            has_surplus: false,
+            plan: None,
+            activity: Activity::Paused(now),
+            fault: None,
+            refusals: 0,
+            fruitless_runs: 0,
+            heard_at: None,
+            since: now,
+            upstream: Vec::new(),
+            counted_bytes: 0,
+        }
+    }
+
+    /// Returns true for the *template* of a source for all sites: a row that keeps the creator for the copies of the single sites. It
+    /// never sends a request.
+    pub(in crate::keeper) fn is_template(&self) -> bool {
+        self.row.origin.store == ALL_SITES
+    }
+
+    pub(in crate::keeper) fn mirrors_bucket(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.mode == Mode::Bucket)
+    }
+
+    /// Returns the name of the origin's store.
+    pub(in crate::keeper) fn store<'s>(&'s self, sites: &'s Sites) -> &'s str {
+        if self.row.origin.store.is_empty() { sites.own_name() } else { &self.row.origin.store }
+    }
+
+    /// Returns the origin as `stream@site`.
+    pub(in crate::keeper) fn origin_name(&self, sites: &Sites) -> String {
+        format!("{}@{}", self.row.origin.stream, self.store(sites))
+    }
+
+    pub(in crate::keeper) fn run(&self) -> Option<&Run> {
+        if let Activity::Running(run) = &self.activity { Some(run) } else { None }
+    }
+
+    pub(in crate::keeper) fn run_mut(&mut self) -> Option<&mut Run> {
+        if let Activity::Running(run) = &mut self.activity { Some(run) } else { None }
+    }
+
+    /// Returns the memory of the answers that the copy holds, in bytes.
+    pub(in crate::keeper) fn held_bytes(&self) -> u64 {
+        self.run().map_or(0, |run| run.batch_bytes + run.assembly.bytes() as u64)
+    }
+
+    /// Returns true if the copy runs, and is behind.
+    fn is_busy(&self) -> bool {
+        self.lag > 0 && self.run().is_some()
+    }
+}
+
+/// Returns the estimated memory of a batch in bytes.
+pub(in crate::keeper) fn batch_bytes(batch: &CopyBatch) -> u64 {
+    let contents: usize = batch.messages.iter().map(Message::bytes).sum();
+    let names: usize = batch.upstream.iter().map(String::len).sum();
+    let lives = batch.origin_state.as_ref().map_or(0, |origin_state| size_of_val(origin_state.lives.0.as_slice()));
+    (contents + names + lives) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
+}
+
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Sources {
+    pub(in crate::keeper) all: BTreeMap<SourceId, Box<Source>>,
+    /// Memory of the answers that are not stored yet, in bytes.
+    pub(in crate::keeper) held_bytes: u64,
+    /// Running copies that are behind. They share the memory for answers.
+    pub(in crate::keeper) busy: BTreeSet<SourceId>,
+    /// Names of the stores to which no route leads.
+    pub(in crate::keeper) unreachable: BTreeSet<String>,
+    /// Names of the stores whose routes begin with a metered edge.
+    pub(in crate::keeper) metered: BTreeSet<String>,
+    /// Number of the latest run of any copy.
+    pub(in crate::keeper) last_run: u64,
+    pub(in crate::keeper) purges: purges::Purges,
+}
+
+impl Sources {
+    pub(in crate::keeper) fn source(&self, id: SourceId) -> Result<&Source, ApiError> {
+        self.all.get(&id).map(Box::as_ref).ok_or_else(ApiError::stream_not_found)
+    }
+
+    pub(in crate::keeper) fn source_mut(&mut self, id: SourceId) -> Result<&mut Source, ApiError> {
+        self.all.get_mut(&id).map(Box::as_mut).ok_or_else(ApiError::stream_not_found)
+    }
+
+    pub(in crate::keeper) fn of(&self, stream: StreamId) -> impl Iterator<Item = (SourceId, &Source)> {
+        self.all.range(source_ids(stream)).map(|(id, source)| (*id, &**source))
+    }
+
+    pub(in crate::keeper) fn ids_of(&self, stream: StreamId) -> Vec<SourceId> {
+        self.of(stream).map(|(id, _)| id).collect()
+    }
+
+    pub(in crate::keeper) fn remove(&mut self, id: SourceId) -> Option<Box<Source>> {
+        let mut source = self.all.remove(&id)?;
+        self.held_bytes -= std::mem::take(&mut source.counted_bytes);
+        self.busy.remove(&id);
+        Some(source)
+    }
+
+    /// Updates the tenant's figures after a copy has changed.
+    pub(in crate::keeper) fn recount(&mut self, id: SourceId) {
+        let Some(source) = self.all.get_mut(&id) else { return };
+        let held_bytes = source.held_bytes();
+        self.held_bytes = self.held_bytes + held_bytes - std::mem::replace(&mut source.counted_bytes, held_bytes);
+        if source.is_busy() {
+            self.busy.insert(id);
+        } else {
+            self.busy.remove(&id);
+        }
+    }
+
+    /// Returns what outlives the state of a keeper: the routes, the numbers that were used, and the clients that wait.
+    pub(in crate::keeper) fn after_reset(self) -> Self {
+        let Self { unreachable, metered, last_run, purges, .. } = self;
+        Self { unreachable, metered, last_run, purges, ..Self::default() }
+    }
+
+    /// Recounts the memory of the answers. With `is_at_rest`, the tenant's figures must have the latest changes of the copies.
+    pub(in crate::keeper) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
+        let counted_bytes = self.all.values().map(|source| source.counted_bytes).sum();
+        findings.compare("memory of the answers to copies", self.held_bytes, counted_bytes);
+        findings.require("all busy copies exist", self.busy.iter().all(|id| self.all.contains_key(id)));
+        for (id, source) in &self.all {
+            if let Some(run) = source.run() {
+                let arrived_bytes: u64 = run.arrivals.iter().map(arrivals::Arrival::bytes).sum();
+                let bytes = arrived_bytes + run.batches.iter().map(batch_bytes).sum::<u64>();
+                findings.compare(format_args!("memory of the batches of {id:?}"), run.batch_bytes, bytes);
+            }
+            if is_at_rest {
+                let kept = (source.counted_bytes, self.busy.contains(id));
+                let recounted = (source.held_bytes(), source.is_busy());
+                findings.compare(format_args!("counted memory of {id:?}, and if it is busy"), kept, recounted);
+            }
+        }
+    }
+}
+
+const fn source_ids(stream: StreamId) -> RangeInclusive<SourceId> {
+    SourceId { stream, number: 0 }..=SourceId { stream, number: u32::MAX }
+}
+
+impl Keeper {
+    /// Returns the row of a copy for a change that the next commit stores.
+    pub(in crate::keeper) fn source_row_mut(&mut self, id: SourceId) -> Result<&mut SourceRow, ApiError> {
+        self.cache.touch(id.key());
+        Ok(&mut self.sources.source_mut(id)?.row)
+    }
+
+    /// Stores the lag of a copy, so that it still knows of missing messages after a restart in a cut.
+    fn save_lag(&mut self, id: SourceId) {
+        if let Some(source) = self.sources.all.get_mut(&id).filter(|source| source.row.lag != source.lag) {
+            source.row.lag = source.lag;
+            self.cache.touch(id.key());
+        }
+    }
+
+    /// Returns a stream of this store as `stream@site`.
+    pub(in crate::keeper) fn full_name(&self, stream: StreamId) -> Result<String, ApiError> {
+        Ok(format!("{}@{}", self.catalog.stream(stream)?.row.config.name, self.sites.own_name()))
+    }
+}

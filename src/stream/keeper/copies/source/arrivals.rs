@@ -1,0 +1,86 @@
+//! Buffers and decompresses the replication batches that have arrived for a source or mirror.
+//!
+//! Answers arrive between steps, outside the tenant's turn. So a packed batch only reserves its memory then, and a step of its own
+//! unpacks it. All later batches wait behind it.
+
+use super::{Run, batch_bytes};
+use crate::keeper::{Keeper, SourceId};
+use crate::protocol::{CopyBatch, Packed, Request};
+
+#[derive(Debug)]
+pub(in crate::keeper) enum Arrival {
+    Plain(Box<CopyBatch>),
+    Packed(Packed),
+}
+
+impl Arrival {
+    /// Returns its part of [`Run::batch_bytes`].
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Plain(batch) => batch_bytes(batch),
+            Self::Packed(packed) => super::SOURCE_BYTES + packed.bytes(),
+        }
+    }
+}
+
+impl Run {
+    /// Returns true if the requests of the run allow packed batches.
+    pub(super) const fn takes_packed(&self) -> bool {
+        self.number & Request::TAKES_PACKED != 0
+    }
+
+    /// Returns true if no complete batch waits.
+    pub(super) fn is_drained(&self) -> bool {
+        self.batches.is_empty() && self.arrivals.is_empty()
+    }
+
+    pub(super) fn take_plain(&mut self, batch: CopyBatch) {
+        if self.arrivals.is_empty() { self.queue(batch) } else { self.defer(Arrival::Plain(Box::new(batch))) }
+    }
+
+    pub(super) fn defer(&mut self, arrival: Arrival) {
+        self.batch_bytes += arrival.bytes();
+        self.arrivals.push_back(arrival);
+    }
+
+    fn queue(&mut self, batch: CopyBatch) {
+        self.batch_bytes += batch_bytes(&batch);
+        self.clock_ns = batch.origin_state.as_ref().map(|origin_state| origin_state.clock_ns).or(self.clock_ns);
+        self.batches.push_back(batch);
+    }
+
+    /// Ends the run after the batches in its queue.
+    fn drop_arrivals(&mut self) {
+        self.batch_bytes -= self.arrivals.drain(..).map(|arrival| arrival.bytes()).sum::<u64>();
+        self.has_hole = true;
+    }
+}
+
+impl Keeper {
+    /// Moves the first arrival of a copy into its queue.
+    pub(super) fn take_arrival(&mut self, id: SourceId) {
+        // Decoded messages take more memory than their batch has reserved.
+        let has_room = self.sources.held_bytes <= self.held_bytes_max();
+        let Some(run) = self.sources.source_mut(id).ok().and_then(|source| source.run_mut()) else { return };
+        let Some(arrival) = run.arrivals.pop_front() else { return };
+        run.batch_bytes -= arrival.bytes();
+        let batch = match arrival {
+            Arrival::Plain(batch) => Some(*batch),
+            Arrival::Packed(packed) if has_room || run.batches.is_empty() => {
+                self.cache.cost += packed.cost();
+                CopyBatch::unpack(&packed).filter(|batch| batch.number == run.number)
+            }
+            Arrival::Packed(_) => {
+                run.has_overflowed = true;
+                None
+            }
+        };
+        match batch {
+            Some(batch) => run.queue(batch),
+            None => run.drop_arrivals(),
+        }
+        // The next step hears the origin's clock.
+        run.has_news = true;
+        self.sources.recount(id);
+    }
+}

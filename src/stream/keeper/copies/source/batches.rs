@@ -1,0 +1,413 @@
+//! Stores the replication batches that a source or mirror has received: one message in each step, together with the position after
+//! it.
+//!
+//! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and here they
+//! would let one site stop the copy or delete the messages of another.
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{
+    COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS, METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE,
+    METERED_REST_MS,
+};
+use glocal_core::name::RawName;
+use glocal_core::time::Time;
+use serde_json::json;
+
+use super::{Activity, Fault, Plan, Source, batch_bytes};
+use crate::clock::text_of;
+use crate::config::Transform;
+use crate::keeper::bounds::expiry::Ttl;
+use crate::keeper::copies::path::{Path, PathVerdict};
+use crate::keeper::gate::Stop;
+use crate::keeper::publishing::directives::{Directives, Header};
+use crate::keeper::publishing::room::{Allowance, Shape};
+use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, done};
+use crate::key::Kind;
+use crate::protocol::{CopyBatch, Message, Mode, Position, Restart, Want};
+use crate::rows::{Entry, SourceRow, Stored};
+
+/// Result of the attempt to store a message.
+#[derive(Debug)]
+pub(in crate::keeper) enum Outcome {
+    Stored,
+    /// It has come from the copy's own stream.
+    Looped,
+    /// It has passed too many streams, or is no value that a stream of counters can add.
+    Missed,
+    /// It is a schedule, which a mirror between the source and the schedule's stream holds as a plain message.
+    Schedule,
+    /// A limit refuses it.
+    Full(Shape, ApiError),
+    /// The tenant's rate allows it at this time.
+    Waits(Time),
+}
+
+impl Stop {
+    /// Returns the result of the attempt to store a message that the gate has stopped.
+    pub(in crate::keeper) fn into_outcome(self) -> Result<Outcome, StepError> {
+        match self {
+            Self::Refused(error) => Err(error.into()),
+            Self::Waits(until) => Ok(Outcome::Waits(until)),
+        }
+    }
+}
+
+impl Source {
+    /// Returns the first batch, and the number of its items that are done.
+    pub(super) fn current(&self) -> Result<(&CopyBatch, usize), ApiError> {
+        let run = self.run().ok_or_else(ApiError::bad_request)?;
+        Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
+    }
+
+    /// Removes `kept` from the first batch. A second check of this batch would compare it with the lag that the batch itself has set.
+    fn forget_kept(&mut self) {
+        if let Some(origin_state) = self.run_mut().and_then(|run| run.batches.front_mut()?.origin_state.as_mut()) {
+            origin_state.kept = None;
+        }
+    }
+}
+
+impl Keeper {
+    /// Makes one step in the first batch of a copy.
+    pub(super) fn store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+        let result = self.try_next(id);
+        self.sources.recount(id);
+        if let Err(StepError::Refused(error)) = result {
+            // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
+            let state = if error.is(ErrorKind::NotPermitted) { CopyState::Refused } else { CopyState::Failed };
+            self.fail_source(id, Fault { state, error });
+            return Ok(Progress::More);
+        }
+        result
+    }
+
+    fn try_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+        let source = self.sources.source(id)?;
+        let plan = source.plan.clone().ok_or_else(ApiError::bad_request)?;
+        let (batch, index) = source.current()?;
+        let message = batch.messages.get(index).cloned();
+        let range = index.checked_sub(batch.messages.len()).and_then(|index| batch.deleted.get(index)).cloned();
+        if index == 0 && !self.admit_batch(id, &plan)? {
+            return Ok(Progress::More);
+        }
+
+        if let Some(message) = message {
+            match done!(self.store_copied(id, &plan, &message)?) {
+                Outcome::Full(shape, error) => return self.block(id, shape, &error),
+                Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),
+                outcome => self.pass_message(id, &outcome)?,
+            }
+        } else if let Some(range) = range.filter(|_| plan.mode == Mode::Bucket) {
+            done!(self.delete_range(id.stream, &range)?);
+            self.sources.source_mut(id)?.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
+        } else {
+            self.finish_batch(id)?;
+        }
+        Ok(Progress::More)
+    }
+
+    /// Returns true if the first batch continues the copy. Otherwise the run ends.
+    fn admit_batch(&mut self, id: SourceId, plan: &Plan) -> Result<bool, StepError> {
+        if self.succeed_renamed(id)? {
+            return Ok(false);
+        }
+        let own = self.full_name(id.stream)?;
+        let last = self.state(id.stream)?.last;
+        let source = self.sources.source_mut(id)?;
+        let (batch, _) = source.current()?;
+        if !batch.follows(source.row.position.as_ref()) {
+            let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+            run.has_hole = true;
+            run.batch_bytes -= run.batches.drain(..).map(|batch| batch_bytes(&batch)).sum::<u64>();
+            return Ok(false);
+        }
+        if self.recall_life(id)? {
+            return Ok(false);
+        }
+
+        let lost = if plan.mode == Mode::Bucket { 0 } else { self.lost_by_origin(id)? };
+        let source = self.sources.source_mut(id)?;
+        source.forget_kept();
+        let (batch, _) = source.current()?;
+        // A mirror whose row was lost has no position, and would get its sequences again.
+        let goes_back = plan.mode != Mode::Source && batch.messages.first().is_some_and(|message| message.seq <= last);
+        let restart = batch.restart.or(goes_back.then_some(Restart::Replaced));
+        let lag = batch.lag.saturating_add(batch.messages.len() as u64);
+        source.upstream = batch.upstream.clone();
+        if source.upstream.contains(&own) {
+            let reason = format!("detected cycle: '{}' is a mirror of '{own}'", source.origin_name(&self.sites));
+            let error = ApiError::new(ErrorKind::CopyLoop, reason);
+            self.fail_source(id, Fault { state: CopyState::Loop, error });
+            return Ok(false);
+        }
+        source.lag = lag;
+        let Some(restart) = restart else {
+            if plan.mode != Mode::Bucket {
+                self.enter_batch(id, lost)?;
+            }
+            return Ok(true);
+        };
+        // The origin has answered, so readers must wait for its messages instead of hearing that it is missing.
+        source.fault = None;
+        source.row.missed = source.row.missed.saturating_add(lost);
+        source.row.lag = lag;
+        let id = if plan.mode == Mode::Source { self.enter_history(id)? } else { self.reset_mirror(id)? };
+        self.count_restart(id, restart)?;
+        Ok(false)
+    }
+
+    /// Returns the number of messages in a copy's lag that the origin has lost by a restore or replacement, as the first batch shows.
+    fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
+        let source = self.sources.source(id)?;
+        let (batch, _) = source.current()?;
+        let kept = batch.origin_state.as_ref().and_then(|origin_state| origin_state.kept);
+        Ok(match (batch.restart, kept) {
+            // The mirror itself has asked for a reset.
+            _ if source.row.position.as_ref().is_some_and(Position::is_void) => 0,
+            (Some(Restart::Restored | Restart::Replaced), _) => source.lag,
+            (None, Some(kept)) if self.knows_lives(id)? => source.lag.saturating_sub(kept),
+            _ => 0,
+        })
+    }
+
+    /// Moves the position to the beginning of the first batch, if that has news of lives, of its horizon or of missed messages.
+    /// So they count once, even if the stream has no room for the first message.
+    fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        let (batch, _) = source.current()?;
+        let is_known = source.row.position.as_ref().is_some_and(|position| {
+            position.has_lives_of(&batch.position) && position.horizon() == batch.position.horizon()
+        });
+        let gaps = batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.gaps);
+        let has_losses = batch.missed > 0 || lost > 0 || gaps > 0;
+        if is_known && !has_losses && batch.restart.is_none() && self.knows_lives(id)? {
+            return Ok(());
+        }
+        self.remember_lives(id)?;
+        self.cache.touch(id.key());
+        let source = self.sources.source_mut(id)?;
+        let batch = source.run_mut().and_then(|run| run.batches.front_mut()).ok_or_else(ApiError::bad_request)?;
+        let position = batch.position_after(0);
+        // Each attempt to store the first message checks the batch again.
+        batch.previous = Position::mark(position.as_ref());
+        let missed = std::mem::take(&mut batch.missed).saturating_add(lost);
+        batch.origin_state.iter_mut().for_each(|origin_state| origin_state.gaps = 0);
+        source.row.position = position;
+        source.row.missed = source.row.missed.saturating_add(missed);
+        source.row.lag = source.lag;
+        if gaps > 0 {
+            let count = self.catalog.stream_mut(id.stream)?.row.maybe_missed.entry(id.number).or_default();
+            *count = count.saturating_add(gaps);
+            self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+        }
+        Ok(())
+    }
+
+    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart counts once.
+    fn enter_history(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
+        self.enter_batch(id, 0)?;
+        self.pause_source(id, self.now);
+        Ok(id)
+    }
+
+    /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same stream. So a site
+    /// that is renamed repeats nothing. Returns true if the copy asks again from there.
+    fn succeed_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
+        let source = self.sources.source(id)?;
+        if source.row.position.is_some() {
+            return Ok(false);
+        }
+        let mark = source.current()?.0.position.stream;
+        let is_former = |other: &Source| {
+            let has_stream = other.row.position.as_ref().is_some_and(|position| position.stream == mark);
+            has_stream && other.plan.is_none() && other.row.origin.selection == source.row.origin.selection
+        };
+        let former = self.sources.of(id.stream).find(|(_, other)| is_former(other)).map(|(former, _)| former);
+        let Some((former_id, former)) = former.and_then(|id| Some((id, self.sources.remove(id)?))) else {
+            return Ok(false);
+        };
+        self.cache.touch(former_id.key());
+        self.agenda.set(Owner::Source(former_id), None);
+        self.inherit_entries(former_id, id)?;
+        let row = self.source_row_mut(id)?;
+        *row = SourceRow { origin: row.origin.clone(), creator: row.creator.clone(), ..former.row };
+        self.pause_source(id, self.now);
+        Ok(true)
+    }
+
+    fn store_copied(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
+        let (transform, subject) = select(plan, message)?;
+        done!(self.settle_for_room(id.stream)?);
+        if plan.mode != Mode::Source {
+            return Ok(Progress::Done(self.store_mirrored(id, subject, message)?));
+        }
+
+        let directives = Directives::parse(&message.headers);
+        if directives.raw(Header::Schedule).is_some() {
+            return Ok(Progress::Done(Outcome::Schedule));
+        }
+        let source = self.sources.source(id)?;
+        let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(&self.sites));
+        match path.passage(&self.full_name(id.stream)?) {
+            PathVerdict::Open => {}
+            PathVerdict::Loop => return Ok(Progress::Done(Outcome::Looped)),
+            PathVerdict::TooLong => return Ok(Progress::Done(Outcome::Missed)),
+        }
+        let name = match &plan.origin.external {
+            Some(_) => format!("{}:{}", plan.origin.name, source.store(&self.sites)),
+            None => plan.origin.name.clone(),
+        };
+        let destination = if transform.renames() { transform.to.as_str() } else { ">" };
+        let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
+        let headers = path.stamp(&message.headers, &place);
+        let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload.clone() };
+        if self.catalog.stream(id.stream)?.row.config.allow_msg_counter
+            && !done!(self.add_copied_counter(id.stream, &mut stored, &name, &message.subject)?)
+        {
+            return Ok(Progress::Done(Outcome::Missed));
+        }
+        let config = &self.catalog.stream(id.stream)?.row.config;
+        let ttl = Ttl::of_copy(&directives, config).map(|ttl| ttl.fit(config, &mut stored.headers));
+        let admission = match self.admit_copy(id, stored) {
+            Ok(admission) => admission,
+            Err(stop) => return stop.into_outcome().map(Progress::Done),
+        };
+
+        let shape = Shape::of_copied(admission.message(), &message.headers);
+        if let Some(error) = self.lack_of_room(id.stream, &shape, Allowance::default())? {
+            return Ok(Progress::Done(Outcome::Full(shape, error)));
+        }
+        self.append_expiring(&admission, Entry::default(), ttl)?;
+        Ok(Progress::Done(Outcome::Stored))
+    }
+
+    /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all the time.
+    fn block(&mut self, id: SourceId, shape: Shape, error: &ApiError) -> Result<Progress<Option<Time>>, StepError> {
+        let source = self.sources.source_mut(id)?;
+        let (batch, index) = source.current()?;
+        let seq = batch.messages.get(index).map_or(0, |message| message.seq);
+        let origin = source.origin_name(&self.sites);
+        let description = format!("no room for message {seq} of '{origin}': {}", error.description);
+        let was_full = source.fault.is_some() && source.run().is_some_and(|run| !run.has_followed);
+        source.fault = Some(Fault { state: CopyState::Full, error: ApiError { description, ..*error } });
+
+        let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        self.cache.visit(run.batches.len());
+        let lag = run.lag();
+        if was_full || run.blocked_since.get_or_insert(self.now).plus_millis(COPY_IDLE_MS) <= self.now {
+            // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches again, so
+            // large ones make it rare.
+            let pause_ms = if run.is_metered() {
+                (METERED_FULL_MS_PER_BYTE * run.batch_bytes).clamp(METERED_REST_MS, METERED_FULL_MS_MAX)
+            } else {
+                (COPY_FULL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64).clamp(COPY_IDLE_MS, COPY_FULL_MS)
+            };
+            source.activity = Activity::Full(shape, self.now.plus_millis(pause_ms));
+        }
+        source.lag = lag;
+        self.save_lag(id);
+        Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))))
+    }
+
+    /// Moves the position past the next message of the first batch.
+    fn pass_message(&mut self, id: SourceId, outcome: &Outcome) -> Result<(), ApiError> {
+        self.open_batch(id)?;
+        self.cache.touch(id.key());
+        let source = self.sources.source_mut(id)?;
+        let (batch, index) = source.current()?;
+        source.row.position = batch.position_after(index + 1);
+        source.lag = source.lag.saturating_sub(1);
+        source.row.lag = source.lag;
+        let count = match outcome {
+            Outcome::Looped => Some(&mut source.row.looped),
+            Outcome::Missed => Some(&mut source.row.missed),
+            Outcome::Stored => Some(&mut source.row.copied),
+            Outcome::Schedule | Outcome::Full(..) | Outcome::Waits(_) => None,
+        };
+        if let Some(count) = count {
+            *count = count.saturating_add(1);
+        }
+        source.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
+        Ok(())
+    }
+
+    /// Notes progress. The step that moves the position into a batch also counts its missed messages, once.
+    fn open_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
+        let source = self.sources.source_mut(id)?;
+        source.fault = None;
+        source.refusals = 0;
+        source.fruitless_runs = 0;
+        let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        run.has_followed = true;
+        run.blocked_since = None;
+        let batch = run.batches.front_mut().ok_or_else(ApiError::bad_request)?;
+        let missed = std::mem::take(&mut batch.missed);
+        if missed > 0 {
+            let row = self.source_row_mut(id)?;
+            row.missed = row.missed.saturating_add(missed);
+        }
+        Ok(())
+    }
+
+    /// Takes the position after the first batch, and confirms it. An idle copy changes no row.
+    fn finish_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
+        self.open_batch(id)?;
+        let messages = self.state(id.stream)?.messages;
+        let source = self.sources.source_mut(id)?;
+        let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
+        let batch = run.batches.pop_front().ok_or_else(ApiError::bad_request)?;
+        run.batch_bytes -= batch_bytes(&batch);
+        run.done = 0;
+        // The origin may have waited for this confirmation, so its silence until now says nothing.
+        run.answered_at = Some(self.now);
+        let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
+        run.repeats_at = self.now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
+        source.lag = batch.lag;
+        source.has_surplus =
+            batch.origin_state.and_then(|origin_state| origin_state.holds).is_some_and(|holds| messages > holds);
+        if source.row.position.as_ref() != Some(&batch.position) {
+            self.source_row_mut(id)?.position = Some(batch.position);
+        }
+        self.save_lag(id);
+        self.sources.recount(id);
+        self.send_request(id, Want::Messages)
+    }
+
+    /// Counts a restart, and tells the tenant.
+    fn count_restart(&mut self, id: SourceId, restart: Restart) -> Result<(), ApiError> {
+        let row = self.source_row_mut(id)?;
+        row.restarts = row.restarts.saturating_add(1);
+        let source = self.sources.source(id)?;
+        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let facts = json!({
+            "type": "io.glocal.advisory.v1.copy_restarted",
+            "id": format!("{}-{}-{}-restarted", id.number, source.row.restarts, self.clock.ns),
+            "timestamp": text_of(self.clock.ns),
+            "stream": stream,
+            "site": self.sites.own_name(),
+            "origin": source.row.origin.stream,
+            "origin_site": source.store(&self.sites),
+            "reason": restart.code(),
+            "restarts": source.row.restarts,
+        });
+        self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts, None);
+        Ok(())
+    }
+}
+
+/// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have filtered.
+fn select<'p>(plan: &'p Plan, message: &Message) -> Result<(&'p Transform, Arc<str>), ApiError> {
+    let failure = |problem: &str| {
+        let kind = if plan.mode == Mode::Source { ErrorKind::SourceSetupFailed } else { ErrorKind::MirrorSetupFailed };
+        ApiError::new(kind, format!("the subject of message {} of '{}' {problem}", message.seq, plan.origin.name))
+    };
+    let name = RawName::parse(message.subject.as_bytes()).ok();
+    let transform = name.and_then(|name| plan.transforms.iter().find(|transform| transform.from.matches(name)));
+    let transform = transform.ok_or_else(|| failure("is outside the filter: check the origin's broker"))?;
+    let subject = transform.apply(&message.subject);
+    let subject =
+        subject.ok_or_else(|| failure("would be too long or reserved here: delete it at the origin to go on"))?;
+    Ok((transform, subject))
+}

@@ -1,0 +1,85 @@
+//! Epochs (*lives*) of an origin stream that its source or mirror remembers, besides the few in its position.
+//!
+//! An origin that is restored from an old backup has never had the lives of the position, and would send all its messages again. Its
+//! answer lists the lives that it has. The copy finds the latest one that it remembers, too, and asks again with that one.
+
+use std::collections::BTreeSet;
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{ORIGIN_LIVES_MAX, RESUMPTIONS_MAX};
+
+use crate::keeper::{Keeper, SourceId};
+use crate::key::Kind;
+use crate::protocol::{Life, Lives, Restart};
+
+impl Keeper {
+    /// Returns true if the stream has an entry for the lives of a copy, see [`crate::rows::StreamRow::origin_lives`].
+    pub(super) fn knows_lives(&self, id: SourceId) -> Result<bool, ApiError> {
+        Ok(self.catalog.stream(id.stream)?.row.origin_lives.contains_key(&id.number))
+    }
+
+    /// Remembers the lives in the first batch of a copy, if they are new. The position must move into this batch in the same step.
+    pub(super) fn remember_lives(&mut self, id: SourceId) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        let (batch, _) = source.current()?;
+        let is_known = source.row.position.as_ref().is_some_and(|position| position.has_lives_of(&batch.position));
+        if is_known && self.knows_lives(id)? {
+            return Ok(());
+        }
+        let all = batch.origin_state.as_ref().map_or(&[][..], |origin_state| &origin_state.lives.0);
+        let (earlier, _) = all.split_at(all.len().saturating_sub(batch.position.lives.len()));
+        let copies: BTreeSet<_> = self.sources.of(id.stream).map(|(id, _)| id.number).collect();
+        self.cache.visit(copies.len() + all.len());
+        // A life that is left out makes a restore repeat only the messages since the one before it.
+        let step = (earlier.len() * copies.len()).div_ceil(ORIGIN_LIVES_MAX).max(1);
+        let lives = Lives(earlier.iter().step_by(step).copied().collect());
+
+        let row = &mut self.catalog.stream_mut(id.stream)?.row;
+        if row.origin_lives.get(&id.number) != Some(&lives) {
+            row.maybe_missed.retain(|number, _| copies.contains(number));
+            row.origin_lives.retain(|number, _| copies.contains(number));
+            row.origin_lives.insert(id.number, lives);
+            self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+        }
+        Ok(())
+    }
+
+    /// Moves the remembered lives and the count of possibly missed messages from the copy `former` to its successor.
+    pub(super) fn inherit_entries(&mut self, former: SourceId, id: SourceId) -> Result<(), ApiError> {
+        let row = &mut self.catalog.stream_mut(id.stream)?.row;
+        if let Some(lives) = row.origin_lives.remove(&former.number) {
+            row.origin_lives.insert(id.number, lives);
+        }
+        if let Some(count) = row.maybe_missed.remove(&former.number) {
+            row.maybe_missed.insert(id.number, count);
+        }
+        self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+        Ok(())
+    }
+
+    /// Puts a common life into the position, if the first batch shows an origin that has none of it. Returns true if the copy asks again.
+    pub(super) fn recall_life(&mut self, id: SourceId) -> Result<bool, ApiError> {
+        let source = self.sources.source(id)?;
+        let (batch, _) = source.current()?;
+        let origin_state = batch.origin_state.as_ref().filter(|_| batch.restart == Some(Restart::Restored));
+        let remembered = self.catalog.stream(id.stream)?.row.origin_lives.get(&id.number);
+        let (Some(origin_state), Some(Lives(remembered)), Some(position)) =
+            (origin_state, remembered, &source.row.position)
+        else {
+            return Ok(false);
+        };
+        self.cache.visit(4 * (origin_state.lives.0.len() + remembered.len()));
+        let own: BTreeSet<_> = origin_state.lives.0.iter().map(|life| life.id).collect();
+        let is_common = |life: &&Life| own.contains(&life.id);
+        let latest = position.lives.last().filter(|_| !position.lives.iter().any(|life| is_common(&life)));
+        let (Some(latest), Some(common)) = (latest, remembered.iter().rfind(is_common)) else { return Ok(false) };
+
+        let common = Life { end: common.end.min(latest.end), ..*common };
+        if let Some(position) = &mut self.source_row_mut(id)?.position {
+            position.lives.drain(..(position.lives.len() + 1).saturating_sub(RESUMPTIONS_MAX));
+            position.lives.insert(0, common);
+        }
+        self.pause_source(id, self.now);
+        Ok(true)
+    }
+}

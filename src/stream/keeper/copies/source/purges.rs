@@ -1,0 +1,156 @@
+//! Handles the purges that clients send to the mirror of a key-value bucket or object store. It forwards them to the replicated
+//! stream (the *origin*), or refuses them.
+//!
+//! The mirror would never get purged messages again, so it deletes nothing for a client. NATS clients purge one subject where they
+//! read: the chunks of an object that they have deleted or replaced, or a deleted key. The mirror passes such a purge on to its
+//! origin, and later repeats the deletion like any other. It refuses all other purges and deletions.
+
+use std::collections::VecDeque;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::MIRROR_PURGES_MAX;
+use glocal_core::name::SiteName;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Plan, Source};
+use crate::config::{Transform, literal, read_json};
+use crate::keeper::bounds::retention::Deletion;
+use crate::keeper::gate::name_of;
+use crate::keeper::requests::advisory::reason_text;
+use crate::keeper::requests::answers::error_json;
+use crate::keeper::requests::strict::check_body;
+use crate::keeper::{Address, Answer, CopyState, Keeper, Operation, Owner, SourceId, StreamId};
+use crate::protocol::{Mode, Request, Want, refusal};
+
+/// Estimated memory of a waiting purge with the longest reply subject, in bytes.
+const WAITING_BYTES: u64 = 1536;
+
+/// Purges that wait for their origins, oldest first.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Purges(VecDeque<Waiting>);
+
+#[derive(Debug)]
+struct Waiting {
+    /// Mirror, and number of the request.
+    key: (SourceId, u64),
+    /// Store of the origin.
+    store: String,
+    client: Address,
+}
+
+/// Answer of an origin that has purged.
+#[derive(Deserialize)]
+struct Purged {
+    purged: u64,
+}
+
+impl Purges {
+    pub(in crate::keeper) fn bytes(&self) -> u64 {
+        self.0.len() as u64 * WAITING_BYTES
+    }
+}
+
+impl Keeper {
+    /// Refuses a deletion in the mirror of a bucket or object store.
+    pub(in crate::keeper) fn check_not_bucket_mirror(&self, stream: StreamId) -> Result<(), ApiError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.bucket_subjects().is_some()) else {
+            return Ok(());
+        };
+        let store = origin.store().unwrap_or(self.sites.own_name());
+        let reason = format!(
+            "'{}' is a mirror, and would lack these messages for good: delete them in its origin '{}@{store}'",
+            config.name, origin.name
+        );
+        Err(ApiError::new(ErrorKind::CannotPurge, reason))
+    }
+
+    /// Sends a purge to the origin, if the stream `name` mirrors a bucket and that is safe. Returns true if it has.
+    pub(in crate::keeper) fn pass_purge_on(&mut self, name: &str, operation: &Operation) -> Result<bool, ApiError> {
+        let Ok(stream) = self.catalog.stream_id(name) else { return Ok(false) };
+        let Some((id, source)) = self.sources.of(stream).next() else { return Ok(false) };
+        let Some(plan) = source.plan.as_deref().filter(|plan| plan.mode == Mode::Bucket) else { return Ok(false) };
+        check_body(&["STREAM", "PURGE", name], &operation.payload)?;
+        let Deletion { filter, seq, keep } = read_json(&operation.payload)?;
+        let store = source.store(&self.sites).to_owned();
+        if seq != 0 || !may_pass_on(plan, &store, &filter) || self.catalog.stream(stream)?.row.config.deny_purge {
+            return Ok(false);
+        }
+        self.check_contact(source)?;
+
+        let number = self.next_request_number();
+        let creator = name_of(&*operation.rights).to_owned();
+        let request = Request { number, creator, filters: vec![filter], ..self.request_of(id, Want::Purge { keep })? };
+        self.ask_origin(id, &request)?;
+        if let Some(client) = operation.reply.clone() {
+            self.sources.purges.0.push_back(Waiting { key: (id, number), store, client });
+        }
+        if self.sources.purges.0.len() > MIRROR_PURGES_MAX
+            && let Some(oldest) = self.sources.purges.0.pop_front()
+        {
+            self.give_up_purge(oldest);
+        }
+        Ok(true)
+    }
+
+    /// Refuses a purge while the origin cannot be asked, or the mirror has nothing of it.
+    fn check_contact(&self, source: &Source) -> Result<(), ApiError> {
+        let is_silent = source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Unreachable);
+        if !is_silent && source.row.position.is_some() && !self.sources.unreachable.contains(source.store(&self.sites))
+        {
+            return Ok(());
+        }
+        let origin = source.origin_name(&self.sites);
+        let reason = format!("nothing was purged: this mirror has no contact with its origin '{origin}'");
+        Err(ApiError::new(ErrorKind::Unavailable, reason))
+    }
+
+    /// Gives a client the answer of the store `from`. Returns false if no purge waits for it.
+    pub(super) fn answer_purge(&mut self, from: &str, key: (SourceId, u64), payload: &[u8]) -> bool {
+        let purges = &mut self.sources.purges.0;
+        self.cache.visit(purges.len() / 8);
+        let index = purges.iter().position(|waiting| waiting.key == key && waiting.store == from);
+        let Some(waiting) = index.and_then(|index| purges.remove(index)) else { return false };
+        if let Some(error) = refusal(payload) {
+            let description = format!("the origin at '{from}' answers: {}", reason_text(error.description.as_bytes()));
+            self.end_purge(waiting, json!({ "error": error_json(&ApiError { description, ..error }) }));
+        } else if let Ok(Purged { purged }) = serde_json::from_slice(payload) {
+            self.end_purge(waiting, json!({ "success": true, "purged": purged }));
+        } else {
+            self.give_up_purge(waiting);
+        }
+        true
+    }
+
+    /// Ends the wait of the purges for a store that is out of reach.
+    pub(super) fn give_up_purges(&mut self, store: &str) {
+        for waiting in std::mem::take(&mut self.sources.purges.0) {
+            if waiting.store == store {
+                self.give_up_purge(waiting);
+            } else {
+                self.sources.purges.0.push_back(waiting);
+            }
+        }
+    }
+
+    fn give_up_purge(&mut self, waiting: Waiting) {
+        let reason = format!("the mirror's origin at '{}' has not answered, and may have purged or not", waiting.store);
+        self.end_purge(waiting, json!({ "error": error_json(&ApiError::new(ErrorKind::Unavailable, reason)) }));
+    }
+
+    fn end_purge(&mut self, waiting: Waiting, content: Value) {
+        self.output.answers.push(Answer::typed(waiting.client, "STREAM.PURGE", content));
+        // Only a step makes the home send answers.
+        self.agenda.wake(Owner::Source(waiting.key.0), self.now);
+    }
+}
+
+/// Returns true if a purge with this filter means the same at the origin, which is in `store`.
+fn may_pass_on(plan: &Plan, store: &str, filter: &str) -> bool {
+    // NATS clients cannot write the description of an object to another site, and purge its chunks even if that has failed.
+    let reaches_origin = store == SiteName::HOME || !filter.starts_with("$O.");
+    let is_copied =
+        literal(filter).is_some_and(|subject| plan.transforms.iter().any(|rule| rule.from.matches(subject)));
+    reaches_origin && is_copied && !plan.transforms.iter().any(Transform::renames)
+}

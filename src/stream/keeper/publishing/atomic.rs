@@ -1,0 +1,487 @@
+//! Implements JetStream's atomic batches: messages of one stream that are stored all or not at all. The same commit acknowledges the
+//! deliveries (*jobs*) that their `Glocal-Acks` headers name.
+//!
+//! The messages wait in memory until one has `Nats-Batch-Commit`. They are then checked in several steps, between which nothing else
+//! runs. One step appends them all, so one commit has them all. A restart forgets the open batches, and their publishers get an error.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER};
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{
+    ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX, ATOMIC_BATCHES_MAX, BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX,
+};
+use glocal_core::name::RawFilter;
+use glocal_core::time::Time;
+use serde_json::json;
+
+use super::counter::Counter;
+use super::directives::{Directives, Header};
+use super::headers::raw_value;
+use super::publish::{BatchEnd, Prepared, Receipt, Rollup};
+use super::results::Results;
+use super::room::Ahead;
+use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::api::check_api_level;
+use crate::keeper::state::audit::Findings;
+use crate::keeper::state::catalog::{Hash, matches};
+use crate::keeper::{Author, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+
+/// Estimated memory of a waiting message besides its contents, in bytes.
+const MESSAGE_BYTES: u64 = 512;
+/// Number of messages that one step checks.
+const STEP_MESSAGES: usize = 16;
+
+/// Identity of a batch. It covers the publisher, so that no other agent can add to a batch, or end it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::keeper) struct BatchKey(StreamId, Hash);
+
+impl BatchKey {
+    pub(in crate::keeper) const fn all_of(stream: StreamId) -> RangeInclusive<Self> {
+        Self(stream, Hash { high: 0, low: 0 })..=Self(stream, Hash { high: u64::MAX, low: u64::MAX })
+    }
+}
+
+/// Open batches of a tenant.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct AtomicBatches {
+    open: BTreeMap<BatchKey, AtomicBatch>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct AtomicBatch {
+    id: String,
+    publisher: AccountId,
+    messages: Vec<Operation>,
+    /// Size of their subjects, headers and payloads.
+    content_bytes: u64,
+    /// Index of the first message that has a condition about a subject.
+    first_condition: Option<usize>,
+    ends_at: Time,
+}
+
+/// Meaning of `Nats-Batch-Commit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    WithMessage,
+    WithoutMessage,
+}
+
+/// Progress of the checks of a complete batch.
+#[derive(Debug)]
+pub(in crate::keeper) struct Commit {
+    batch: AtomicBatch,
+    results: Results,
+    /// Number of messages whose jobs are in `results`.
+    collected: usize,
+    has_read_jobs: bool,
+    prepared: Vec<Prepared>,
+    prepared_bytes: u64,
+    subjects: BTreeMap<Arc<str>, Written>,
+    ids: BTreeSet<Hash>,
+}
+
+/// Effect of the prepared messages on one subject.
+#[derive(Debug, Default)]
+struct Written {
+    messages: u64,
+    counter: Option<Box<Counter>>,
+}
+
+impl AtomicBatches {
+    pub(in crate::keeper) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn take(&mut self, key: BatchKey, ledger: &mut Ledger) -> Option<AtomicBatch> {
+        let batch = self.open.remove(&key)?;
+        self.bytes -= batch.bytes();
+        ledger.credit(batch.publisher, Resource::Publishes, batch.bytes());
+        Some(batch)
+    }
+
+    fn put(&mut self, key: BatchKey, batch: AtomicBatch, ledger: &mut Ledger) {
+        self.bytes += batch.bytes();
+        ledger.charge(batch.publisher, Resource::Publishes, batch.bytes());
+        self.open.insert(key, batch);
+    }
+
+    pub(in crate::keeper) fn audit(&self, findings: &mut Findings) {
+        findings.compare("size of the open batches", self.bytes, self.open.values().map(AtomicBatch::bytes).sum());
+    }
+
+    /// Charges all open batches to a ledger that has none of them.
+    pub(in crate::keeper) fn charge_all(&self, ledger: &mut Ledger) {
+        self.open.values().for_each(|batch| ledger.charge(batch.publisher, Resource::Publishes, batch.bytes()));
+    }
+}
+
+impl AtomicBatch {
+    const fn bytes(&self) -> u64 {
+        self.content_bytes + self.messages.len() as u64 * MESSAGE_BYTES
+    }
+}
+
+impl Commit {
+    fn new(batch: AtomicBatch) -> Self {
+        Self {
+            batch,
+            results: Results::default(),
+            collected: 0,
+            has_read_jobs: false,
+            prepared: Vec::new(),
+            prepared_bytes: 0,
+            subjects: BTreeMap::new(),
+            ids: BTreeSet::new(),
+        }
+    }
+
+    pub(in crate::keeper) const fn bytes(&self) -> u64 {
+        self.batch.bytes()
+    }
+
+    /// Refuses the headers whose meaning would depend on earlier messages of the batch. Those are not stored yet.
+    fn check_independent(&self, directives: &Directives<'_>, subject: &str) -> Result<(), ApiError> {
+        let has = |header| directives.text(header).is_some();
+        if let Some(header) = [Header::ExpectedId, Header::ScheduleNext].into_iter().find(|header| has(*header)) {
+            return Err(ApiError::header_in_batch(header.name()));
+        }
+        let other = directives.text(Header::ExpectedSubject);
+        let is_written = |text: &str| match RawFilter::parse(text.as_bytes()) {
+            Ok(filter) if other.is_some() => {
+                self.subjects.keys().any(|one| matches(std::slice::from_ref(&filter), one))
+            }
+            _ => self.subjects.contains_key(text),
+        };
+        let is_outdated = (has(Header::ExpectedSequence) && !self.prepared.is_empty())
+            || (has(Header::ExpectedSubjectSequence) && is_written(other.unwrap_or(subject)));
+        if is_outdated { Err(ErrorKind::ConditionInBatch.into()) } else { Ok(()) }
+    }
+
+    /// Refuses a roll-up that would delete an earlier message of the batch.
+    fn check_rollup(&self, prepared: &Prepared) -> Result<(), ApiError> {
+        let kind = match prepared.rollup {
+            Some(Rollup::Subject) if self.subjects.contains_key(&prepared.admission.message().subject) => "sub",
+            Some(Rollup::All) if !self.prepared.is_empty() => "all",
+            _ => return Ok(()),
+        };
+        Err(ApiError::new(ErrorKind::NoRollup, format!("batch rollup {kind} invalid")))
+    }
+
+    fn add(&mut self, prepared: Prepared, id: Option<Hash>) {
+        let written = self.subjects.entry(Arc::clone(&prepared.admission.message().subject)).or_default();
+        written.messages += 1;
+        written.counter.clone_from(&prepared.counter);
+        self.ids.extend(id);
+        self.prepared_bytes += prepared.admission.message().size();
+        self.prepared.push(prepared);
+    }
+}
+
+impl Operation {
+    pub(in crate::keeper) fn ends_batch(&self) -> bool {
+        raw_value(&self.headers, BATCH_COMMIT_HEADER).is_some()
+    }
+
+    /// Checks and removes the header by which a message of a batch asks for a level of the API.
+    pub(in crate::keeper) fn without_api_level(&self) -> Result<Self, ApiError> {
+        const HEADER: &str = "Nats-Required-Api-Level";
+        check_api_level(self)?;
+        let has_level = raw_value(&self.headers, HEADER).is_some();
+        let headers = if has_level { rewrite(&self.headers, &[], &[HEADER]) } else { self.headers.clone() };
+        Ok(Self { headers, ..self.clone() })
+    }
+}
+
+impl Keeper {
+    /// Adds a message to its batch. The last one makes the steps of the commit.
+    pub(in crate::keeper) fn publish_atomically(
+        &mut self,
+        stream: StreamId,
+        id: &[u8],
+        directives: &Directives<'_>,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        let mut commit = match self.job.as_mut().and_then(|job| job.commit.take()) {
+            Some(commit) => commit,
+            None => match self.stage(stream, id, directives, operation)? {
+                Some(batch) => Box::new(Commit::new(batch)),
+                None => return Ok(Progress::Done(())),
+            },
+        };
+        let result = self.commit_batch(stream, &mut commit, operation);
+        // The caller counts the last message.
+        if matches!(result, Err(StepError::Refused(_))) && operation.reply.is_none() {
+            self.lost.refused += commit.batch.messages.len() as u64 - 1;
+        }
+        self.job().commit = Some(commit);
+        result
+    }
+
+    pub(in crate::keeper) fn batch_key(
+        &self,
+        stream: StreamId,
+        id: &str,
+        operation: &Operation,
+    ) -> Result<BatchKey, ApiError> {
+        // Open batches of another tenant's client would use up this tenant's memory, and its limit of open batches.
+        match operation.rights.author() {
+            Author::Agent(name) if operation.rights.is_own() => {
+                Ok(BatchKey(stream, self.catalog.hash([name, " ", id].concat())))
+            }
+            _ => Err(ApiError::not_permitted()),
+        }
+    }
+
+    /// Keeps a message, and returns its batch if that is complete. After an error, the batch is gone.
+    fn stage(
+        &mut self,
+        stream: StreamId,
+        id: &[u8],
+        directives: &Directives<'_>,
+        operation: &Operation,
+    ) -> Result<Option<AtomicBatch>, ApiError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let is_answered = !config.no_ack;
+        if config.sealed {
+            return Err(ApiError::sealed());
+        }
+        if !config.allow_atomic {
+            return Err(ErrorKind::NoAtomicBatches.into());
+        }
+        // An MQTT client would take the answer to a waiting message for proof that it is stored.
+        if operation.is_of_device() {
+            return Err(ApiError::unsupported_header(BATCH_ID_HEADER));
+        }
+        let id =
+            str::from_utf8(id).ok().filter(|id| id.len() <= BATCH_ID_BYTES_MAX).ok_or(ErrorKind::InvalidBatchId)?;
+        let seq = directives.raw(Header::BatchSequence);
+        let seq =
+            seq.and_then(|text| str::from_utf8(text).ok()?.parse().ok()).ok_or(ErrorKind::BatchSequenceMissing)?;
+        let key = self.batch_key(stream, id, operation)?;
+
+        let mut batch = self.resume_batch(key, id, seq, AccountId::of_sender(&*operation.rights))?;
+        match self.extend_batch(&mut batch, seq, directives, operation) {
+            Ok(Some(_)) => return Ok(Some(batch)),
+            Ok(None) => {}
+            Err(error) => {
+                self.abandon(key, &batch, reason_of(&error));
+                return Err(error);
+            }
+        }
+        self.agenda.wake(Owner::Tenant, batch.ends_at);
+        self.atomic_batches.put(key, batch, &mut self.ledger);
+        if is_answered {
+            self.answer(operation, Bytes::new());
+        }
+        Ok(None)
+    }
+
+    /// Takes an open batch out of the table, or begins one.
+    fn resume_batch(
+        &mut self,
+        key: BatchKey,
+        id: &str,
+        seq: usize,
+        publisher: AccountId,
+    ) -> Result<AtomicBatch, ApiError> {
+        let ends_at = self.now.plus_millis(BATCH_IDLE_MS_MAX);
+        match self.atomic_batches.take(key, &mut self.ledger) {
+            Some(batch) if batch.ends_at > self.now => return Ok(AtomicBatch { ends_at, ..batch }),
+            Some(batch) => self.abandon(key, &batch, Some("timeout")),
+            None => {}
+        }
+        if seq > ATOMIC_BATCH_MESSAGES_MAX {
+            return Err(ApiError::batch_too_long());
+        }
+        if seq != 1 {
+            return Err(ErrorKind::BatchIncomplete.into());
+        }
+        // One client must not lock the others out, so each may have one batch beyond the limit.
+        let mut open = self.atomic_batches.open.range(BatchKey::all_of(key.0));
+        let count = open.clone().count();
+        self.cache.visit(count);
+        if count >= ATOMIC_BATCHES_MAX && open.any(|(_, batch)| batch.publisher == publisher) {
+            return Err(ErrorKind::TooManyAtomicBatches.into());
+        }
+        Ok(AtomicBatch {
+            id: id.to_owned(),
+            publisher,
+            messages: Vec::new(),
+            content_bytes: 0,
+            first_condition: None,
+            ends_at,
+        })
+    }
+
+    fn extend_batch(
+        &mut self,
+        batch: &mut AtomicBatch,
+        seq: usize,
+        directives: &Directives<'_>,
+        operation: &Operation,
+    ) -> Result<Option<Ending>, ApiError> {
+        let ending = match directives.raw(Header::BatchCommit) {
+            None => None,
+            Some(b"1") => Some(Ending::WithMessage),
+            Some(b"eob") => Some(Ending::WithoutMessage),
+            Some(_) => return Err(ErrorKind::InvalidBatchCommit.into()),
+        };
+        let message = operation.without_api_level()?;
+        if seq != batch.messages.len() + 1 {
+            return Err(ErrorKind::BatchIncomplete.into());
+        }
+        if ending == Some(Ending::WithoutMessage) {
+            // Readers find the end of a batch by this header.
+            let last = batch.messages.last_mut().ok_or(ErrorKind::BatchIncomplete)?;
+            let headers = rewrite(&last.headers, &[(BATCH_COMMIT_HEADER, "1")], &[]);
+            raw_value(&headers, BATCH_ID_HEADER).ok_or_else(ApiError::message_too_large)?;
+            last.headers = headers;
+            return Ok(ending);
+        }
+
+        if seq > ATOMIC_BATCH_MESSAGES_MAX {
+            return Err(ApiError::batch_too_long());
+        }
+        if batch.content_bytes + message.bytes() > ATOMIC_BATCH_BYTES_MAX {
+            return Err(ApiError::batch_too_large());
+        }
+        self.check_publisher_memory(batch.publisher, batch.bytes() + message.bytes() + MESSAGE_BYTES)?;
+        batch.content_bytes += message.bytes();
+        if directives.raw(Header::ExpectedSubjectSequence).is_some() {
+            batch.first_condition.get_or_insert(batch.messages.len());
+        }
+        batch.messages.push(message);
+        Ok(ending)
+    }
+
+    /// Counts the messages of a batch that will never be stored, and tells the tenant the reason.
+    fn abandon(&mut self, key: BatchKey, batch: &AtomicBatch, reason: Option<&str>) {
+        self.lost.refused += batch.messages.len() as u64;
+        let Some(reason) = reason else { return };
+        let details = json!({ "batch": batch.id, "reason": reason });
+        // The stream may be gone.
+        let _ = self.advise_about_stream(key.0, "BATCH_ABANDONED", "stream_batch_abandoned", details);
+    }
+
+    /// Gives up the batches whose publishers are silent. Returns the time of the next call.
+    pub(in crate::keeper) fn abandon_idle_batches(&mut self) -> Option<Time> {
+        let open = &self.atomic_batches.open;
+        self.cache.visit(open.len());
+        let idle: Vec<_> = open.iter().filter(|(_, batch)| batch.ends_at <= self.now).map(|(key, _)| *key).collect();
+        for key in idle {
+            if let Some(batch) = self.atomic_batches.take(key, &mut self.ledger) {
+                self.abandon(key, &batch, Some("timeout"));
+            }
+        }
+        self.atomic_batches.open.values().map(|batch| batch.ends_at).min()
+    }
+
+    fn commit_batch(
+        &mut self,
+        stream: StreamId,
+        commit: &mut Commit,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        if !commit.has_read_jobs {
+            done!(self.prepare_commit(stream, commit)?);
+            commit.has_read_jobs = true;
+        }
+        for _ in 0..STEP_MESSAGES {
+            let Some(message) = commit.batch.messages.get(commit.prepared.len()).cloned() else { break };
+            done!(self.prepare_staged(stream, commit, &message)?);
+            self.job().forget_searches();
+        }
+        if commit.prepared.len() < commit.batch.messages.len() {
+            return Ok(Progress::More);
+        }
+
+        self.check_results(&commit.results)?;
+        // The step must miss no row after its first change.
+        self.cache.block(stream, self.state(stream)?.last)?;
+        self.read_jobs(&mut commit.results)?;
+        self.finish_jobs(&commit.results)?;
+        let mut receipt = Receipt::default();
+        for prepared in &mut commit.prepared {
+            prepared.admission.set_time(self.clock.ns);
+            receipt = self.append_prepared(prepared, &*operation.rights)?;
+        }
+        self.cache.cost += commit.batch.messages.iter().map(Operation::cost).sum::<u64>();
+        let end = BatchEnd { id: &commit.batch.id, count: commit.prepared.len() as u64 };
+        self.confirm(stream, &receipt, Some(end), operation)?;
+        Ok(Progress::Done(()))
+    }
+
+    /// Lets the stream make all deletions that are due, so that none follows a check. Then reads the jobs of all messages.
+    fn prepare_commit(&mut self, stream: StreamId, commit: &mut Commit) -> Result<Progress, StepError> {
+        if let Some(message) = commit.batch.first_condition.and_then(|index| commit.batch.messages.get(index)) {
+            done!(self.expire_before_publish(stream, &Directives::parse(&message.headers))?);
+        }
+        done!(self.settle(stream)?);
+        for message in commit.batch.messages.iter().skip(commit.collected).take(STEP_MESSAGES) {
+            self.cache.cost += message.headers.len() as u64;
+            let acknowledgements = self.clear_acknowledgements(message, &Directives::parse(&message.headers))?;
+            self.add_results(&mut commit.results, acknowledgements)?;
+            if commit.results.named > ATOMIC_BATCH_MESSAGES_MAX {
+                return Err(ApiError::too_many_batch_acks().into());
+            }
+            commit.collected += 1;
+        }
+        if commit.collected < commit.batch.messages.len() {
+            return Ok(Progress::More);
+        }
+        self.read_jobs(&mut commit.results).map(Progress::Done)
+    }
+
+    fn prepare_staged(
+        &mut self,
+        stream: StreamId,
+        commit: &mut Commit,
+        message: &Operation,
+    ) -> Result<Progress, StepError> {
+        self.cache.cost += message.headers.len() as u64;
+        let directives = Directives::parse(&message.headers);
+        self.check_form(stream, &directives, message)?;
+        let publish = self.clear_staged(stream, message, &directives)?;
+
+        let id = self.id_of(&publish)?;
+        let id_hash = directives.raw(Header::MessageId).map(|id| self.catalog.hash(id));
+        if let Some((id, hash)) = id.zip(id_hash) {
+            if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.rights)?.is_some() {
+                return Err(ApiError::from(ErrorKind::DuplicateInBatch).into());
+            }
+            self.check_publisher_memory(commit.batch.publisher, 0)?;
+        }
+        if commit.batch.first_condition.is_some() {
+            self.cache.visit(commit.subjects.len());
+        }
+        commit.check_independent(&directives, publish.subject())?;
+        let written = commit.subjects.get(publish.subject());
+        let counter = written.and_then(|written| written.counter.as_deref());
+        let prepared = done!(self.prepare(&publish, id, counter)?);
+        commit.check_rollup(&prepared)?;
+        let ahead = Ahead {
+            messages: commit.prepared.len() as u64,
+            bytes: commit.prepared_bytes,
+            of_subject: written.map_or(0, |written| written.messages),
+        };
+        self.check_room_of(&prepared, &commit.results, ahead, &*message.rights)?;
+        commit.add(prepared, id_hash);
+        Ok(Progress::Done(()))
+    }
+}
+
+/// Returns the word of nats-server for the end of a batch. It has no advisory for a malformed commit.
+fn reason_of(error: &ApiError) -> Option<&'static str> {
+    match ErrorKind::of(error.code, error.err_code)? {
+        ErrorKind::InvalidBatchCommit => None,
+        ErrorKind::BatchTooLarge => Some("large"),
+        ErrorKind::ApiLevel => Some("unsupported"),
+        _ => Some("incomplete"),
+    }
+}

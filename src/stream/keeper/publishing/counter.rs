@@ -1,0 +1,156 @@
+//! Implements JetStream counters: streams in which the last message of a subject is the sum of all its increments.
+//!
+//! A publish has the header `Nats-Incr` and no payload, and the home stores `{"val":"<sum>"}`. A stream with sources adds up the
+//! counters of its origins. It keeps their last values in a header, so a message that is missed or repeated does no harm.
+//!
+//! No increment is refused because of the sum or its size: the right to add to a counter is no right to read it.
+
+use std::collections::BTreeMap;
+
+use glocal_core::home::PATH_HEADER;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{COPIED_COUNTER_CHARS_MAX, COUNTER_CHARS_MAX, HEADERS_BYTES_MAX};
+use num_bigint::BigInt;
+use serde::Deserialize;
+
+use super::directives::{Directives, Header};
+use super::headers::raw_value;
+use crate::keeper::gate::Publish;
+use crate::keeper::requests::answers::rewrite;
+use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
+use crate::rows::Stored;
+
+/// Header with [`Counter::sources`] as JSON.
+const SOURCES: &str = "Nats-Counter-Sources";
+/// Room that the headers of a counter leave for the line of [`SOURCES`] and for the sender, besides the value, in bytes.
+const SPARE_BYTES: usize = 512;
+
+/// Value of one subject.
+#[derive(Clone, Debug, Default)]
+pub(in crate::keeper) struct Counter {
+    total: BigInt,
+    /// Last value of each origin, by its stream and its subject.
+    sources: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl Counter {
+    pub(in crate::keeper) fn of(message: &Stored) -> Option<Self> {
+        let sources = raw_value(&message.headers, SOURCES).map(serde_json::from_slice).transpose().ok()?;
+        Some(Self { total: total_in(&message.payload)?, sources: sources.unwrap_or_default() })
+    }
+
+    pub(in crate::keeper) fn total(&self) -> String {
+        self.total.to_string()
+    }
+
+    /// Gives a message the payload and the header of this value. It loses its own headers if they leave no room.
+    pub(in crate::keeper) fn write_to(&self, message: &mut Stored) {
+        message.payload = format!(r#"{{"val":"{}"}}"#, self.total).into();
+        // The header of a publisher must never count as the values of origins.
+        message.headers = rewrite(&message.headers, &[], &[SOURCES]);
+        if !self.sources.is_empty() {
+            let sources = serde_json::to_string(&self.sources).unwrap_or_default();
+            let fits = message.headers.len() + sources.len() + SPARE_BYTES <= HEADERS_BYTES_MAX;
+            message.headers = rewrite(if fits { &message.headers } else { &[] }, &[(SOURCES, &sources)], &[]);
+        }
+    }
+
+    /// Replaces the share of one origin, and the contents of its message. Returns `None` if that is no counter, or too large.
+    fn take_over(mut self, message: &mut Stored, origin: &str, subject: &str) -> Option<()> {
+        let name = Header::Increment.name();
+        raw_value(&message.headers, name)?;
+        let new = total_in(&message.payload)?;
+        let old = self.sources.entry(origin.to_owned()).or_default().insert(subject.to_owned(), new.to_string());
+        let increment = new - old.map_or(Some(BigInt::ZERO), |text| parse(&text))?;
+        self.total += &increment;
+        message.headers = rewrite(&message.headers, &[(name, &increment.to_string())], &[]);
+        self.write_to(message);
+        // Large headers are dropped, and a message without its path could go round for ever.
+        raw_value(&message.headers, PATH_HEADER)?;
+        (self.total().len() <= COPIED_COUNTER_CHARS_MAX).then_some(())
+    }
+}
+
+impl Keeper {
+    /// Returns the value that a publish gives its counter, or `None` in a stream without counters. `known` is the present value,
+    /// if that is not stored yet.
+    pub(in crate::keeper) fn incremented(
+        &mut self,
+        publish: &Publish<'_>,
+        known: Option<&Counter>,
+    ) -> Result<Progress<Option<Box<Counter>>>, StepError> {
+        let stream = publish.stream();
+        let has_counters = self.catalog.stream(stream)?.row.config.allow_msg_counter;
+        let Some(increment) =
+            read_increment(has_counters, publish.directives(), publish.has_payload()).map_err(ApiError::from)?
+        else {
+            return Ok(Progress::Done(None));
+        };
+        let mut counter = match known {
+            Some(counter) => counter.clone(),
+            None => done!(self.counter(stream, publish.subject())?).ok_or(ApiError::from(ErrorKind::BrokenCounter))?,
+        };
+        counter.total += increment;
+        Ok(Progress::Done(Some(Box::new(counter))))
+    }
+
+    /// Turns a copied message into the new sum. Returns false if it cannot be added.
+    pub(in crate::keeper) fn add_copied_counter(
+        &mut self,
+        stream: StreamId,
+        message: &mut Stored,
+        origin: &str,
+        subject_at_origin: &str,
+    ) -> Result<Progress<bool>, StepError> {
+        let counter = done!(self.counter(stream, &message.subject)?);
+        Ok(Progress::Done(counter.and_then(|counter| counter.take_over(message, origin, subject_at_origin)).is_some()))
+    }
+
+    /// Returns the stored value of a subject, or `None` if its last message is not a counter.
+    fn counter(&mut self, stream: StreamId, subject: &str) -> Result<Progress<Option<Counter>>, StepError> {
+        done!(self.record_next(stream)?);
+        let row = self.subject(stream, subject)?;
+        let counter = match row.newest.last() {
+            Some(&seq) => {
+                let message = self.message(stream, seq, 1)?;
+                self.cache.cost += message.size();
+                message.counter()
+            }
+            None => (row.messages == 0).then(Counter::default),
+        };
+        Ok(Progress::Done(counter))
+    }
+}
+
+fn read_increment(
+    has_counters: bool,
+    directives: &Directives<'_>,
+    has_payload: bool,
+) -> Result<Option<i128>, ErrorKind> {
+    let Some(text) = directives.text(Header::Increment) else {
+        return if has_counters { Err(ErrorKind::IncrementMissing) } else { Ok(None) };
+    };
+    let increment = text.parse().map_err(|_| ErrorKind::InvalidIncrement)?;
+    let is_condition = |header: &Header| header.name().starts_with("Nats-Expected-") || *header == Header::Rollup;
+    if !has_counters {
+        Err(ErrorKind::NoCounters)
+    } else if has_payload {
+        Err(ErrorKind::IncrementWithPayload)
+    } else if directives.present().filter(is_condition).any(|header| directives.text(header).is_some()) {
+        Err(ErrorKind::InvalidIncrement)
+    } else {
+        Ok(Some(increment))
+    }
+}
+
+fn total_in(payload: &[u8]) -> Option<BigInt> {
+    #[derive(Deserialize)]
+    struct Payload<'p> {
+        val: &'p str,
+    }
+    parse(serde_json::from_slice::<Payload<'_>>(payload).ok()?.val)
+}
+
+fn parse(text: &str) -> Option<BigInt> {
+    if text.len() <= COUNTER_CHARS_MAX { text.parse().ok() } else { None }
+}

@@ -1,0 +1,214 @@
+//! Implements JetStream's fast batches, in which one acknowledgement covers many publishes.
+//!
+//! Each message is stored on its own. Its reply subject ends with `<id>.<flow>.<ok|fail>.<number>.<action>.$FI`. The home confirms
+//! every `flow` messages after their commit, and reports gaps and refusals. With `fail`, the first of these ends the batch.
+
+use std::collections::BTreeMap;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX, FAST_BATCH_FLOW_MAX, FAST_BATCHES_MAX};
+use glocal_core::time::Time;
+use serde_json::{Value, json};
+
+use super::atomic::BatchKey;
+use super::directives::Directives;
+use super::publish::{BatchEnd, Receipt};
+use crate::keeper::bounds::ledger::AccountId;
+use crate::keeper::requests::answers::error_json;
+use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+
+const SUFFIX: &str = ".$FI";
+/// Estimated memory of an open batch, in bytes.
+const BATCH_BYTES: u64 = 128;
+
+/// Open batches of a tenant.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct FastBatches(BTreeMap<BatchKey, FastBatch>);
+
+#[derive(Clone, Debug)]
+struct FastBatch {
+    publisher: AccountId,
+    /// Number of messages between two confirmations.
+    flow: u64,
+    allows_gaps: bool,
+    /// Number of the last message that has arrived.
+    last: u64,
+    /// Number in the last confirmation.
+    confirmed: u64,
+    /// Result of the last message that was stored.
+    receipt: Receipt,
+    ends_at: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Append,
+    AppendAndEnd,
+    End,
+    /// The publisher asks for the last confirmation again.
+    Ping,
+}
+
+/// Contents of a reply subject.
+#[derive(Clone, Copy, Debug)]
+struct Reply<'r> {
+    id: &'r str,
+    flow: u64,
+    allows_gaps: bool,
+    number: u64,
+    action: Action,
+}
+
+impl FastBatches {
+    pub(in crate::keeper) fn bytes(&self) -> u64 {
+        self.0.len() as u64 * BATCH_BYTES
+    }
+}
+
+impl Operation {
+    pub(in crate::keeper) fn is_in_fast_batch(&self) -> bool {
+        self.reply.as_ref().is_some_and(|to| to.inbox.ends_with(SUFFIX))
+    }
+}
+
+impl<'r> Reply<'r> {
+    fn parse(subject: &'r str) -> Option<Self> {
+        let mut tokens = subject.strip_suffix(SUFFIX)?.rsplit('.');
+        let action = tokens.next()?;
+        let number = tokens.next()?.parse().ok().filter(|number| (1..u64::MAX).contains(number))?;
+        let action = match (action, number) {
+            ("0", 1) | ("1", 2..) => Action::Append,
+            ("2", _) => Action::AppendAndEnd,
+            ("3", 2..) => Action::End,
+            ("4", _) => Action::Ping,
+            _ => return None,
+        };
+        let allows_gaps = tokens.next().filter(|mode| ["ok", "fail"].contains(mode))? == "ok";
+        let flow = tokens.next()?.parse().ok().filter(|flow| *flow > 0).unwrap_or(10).min(FAST_BATCH_FLOW_MAX);
+        let id = tokens.next()?;
+        // An inbox comes first.
+        tokens.next()?;
+        Some(Self { id, flow, allows_gaps, number, action })
+    }
+}
+
+impl Keeper {
+    pub(in crate::keeper) fn publish_fast(
+        &mut self,
+        stream: StreamId,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        let reply = self.read_reply(stream, operation)?;
+        let key = self.batch_key(stream, reply.id, operation)?;
+        // A step can be repeated, so this copy replaces the open batch only at the end.
+        let mut batch = self.fast_batch(stream, key, reply, AccountId::of_sender(&*operation.rights))?;
+        let message = operation.without_api_level().inspect_err(|_| _ = self.fast_batches.0.remove(&key))?;
+        let directives = Directives::parse(&message.headers);
+
+        // A ping names the last message that was sent, and so reveals the loss of that one, too.
+        let next = if reply.action == Action::Ping { reply.number.max(batch.last) + 1 } else { reply.number };
+        let has_gap = next > batch.last + 1;
+        let continues = next == batch.last + 1 || (has_gap && batch.allows_gaps);
+        let has_message = continues && matches!(reply.action, Action::Append | Action::AppendAndEnd);
+        let outcome = match has_message.then(|| self.store(stream, &directives, &message)) {
+            Some(Ok(progress)) => Some(Ok(done!(progress))),
+            Some(Err(StepError::Refused(error))) => Some(Err(error)),
+            Some(Err(missing)) => return Err(missing),
+            None => None,
+        };
+
+        self.fast_batches.0.remove(&key);
+        if has_gap {
+            self.report(operation, &json!({ "type": "gap", "last_seq": batch.last + 1, "seq": next }));
+        }
+        if reply.number == 1 && reply.action == Action::Append && continues {
+            self.report_progress(operation, &batch);
+        }
+        if continues {
+            batch.last = next - 1;
+        }
+        let mut is_over = !continues || matches!(reply.action, Action::AppendAndEnd | Action::End);
+        match outcome {
+            Some(Ok(receipt)) => {
+                batch.last = next;
+                if !receipt.is_duplicate || batch.receipt.seq == 0 {
+                    batch.receipt = receipt;
+                }
+            }
+            Some(Err(error)) if next == 1 && !batch.allows_gaps => return Err(error.into()),
+            Some(Err(error)) => {
+                self.report(operation, &json!({ "type": "err", "seq": next, "error": error_json(&error) }));
+                is_over |= !batch.allows_gaps;
+                if !is_over {
+                    batch.last = next;
+                }
+            }
+            None => {}
+        }
+
+        if is_over {
+            self.confirm(stream, &batch.receipt, Some(BatchEnd { id: reply.id, count: batch.last }), operation)?;
+            return Ok(Progress::Done(()));
+        }
+        let periods = (batch.last - batch.confirmed) / batch.flow;
+        batch.confirmed += periods * batch.flow;
+        if periods > 0 || reply.action == Action::Ping {
+            self.report_progress(operation, &batch);
+        }
+        self.agenda.wake(Owner::Tenant, batch.ends_at);
+        self.fast_batches.0.insert(key, batch);
+        Ok(Progress::Done(()))
+    }
+
+    fn read_reply<'o>(&self, stream: StreamId, operation: &'o Operation) -> Result<Reply<'o>, ApiError> {
+        if !self.catalog.stream(stream)?.row.config.allow_batched {
+            return Err(ErrorKind::NoFastBatches.into());
+        }
+        let reply =
+            operation.reply.as_ref().and_then(|to| Reply::parse(&to.inbox)).ok_or(ErrorKind::InvalidFastReply)?;
+        if reply.id.len() > BATCH_ID_BYTES_MAX { Err(ErrorKind::InvalidFastId.into()) } else { Ok(reply) }
+    }
+
+    /// Returns the open batch of a message, or a new one.
+    fn fast_batch(
+        &mut self,
+        stream: StreamId,
+        key: BatchKey,
+        reply: Reply<'_>,
+        publisher: AccountId,
+    ) -> Result<FastBatch, ApiError> {
+        let ends_at = self.now.plus_millis(BATCH_IDLE_MS_MAX);
+        if let Some(batch) = self.fast_batches.0.get(&key) {
+            return Ok(FastBatch { ends_at, ..batch.clone() });
+        }
+        if reply.number != 1 {
+            return Err(ErrorKind::UnknownFastBatch.into());
+        }
+        // As with atomic batches, each client may have one beyond the limit.
+        let mut open = self.fast_batches.0.range(BatchKey::all_of(stream));
+        let count = open.clone().count();
+        self.cache.visit(count);
+        if count >= FAST_BATCHES_MAX && open.any(|(_, batch)| batch.publisher == publisher) {
+            return Err(ErrorKind::TooManyFastBatches.into());
+        }
+        self.check_publisher_memory(publisher, BATCH_BYTES)?;
+        let Reply { flow, allows_gaps, .. } = reply;
+        Ok(FastBatch { publisher, flow, allows_gaps, last: 0, confirmed: 0, receipt: Receipt::default(), ends_at })
+    }
+
+    fn report_progress(&mut self, operation: &Operation, batch: &FastBatch) {
+        self.report(operation, &json!({ "type": "ack", "seq": batch.confirmed, "msgs": batch.flow }));
+    }
+
+    fn report(&mut self, operation: &Operation, report: &Value) {
+        self.answer(operation, report.to_string().into());
+    }
+
+    /// Forgets the batches whose publishers are silent. Returns the time of the next call.
+    pub(in crate::keeper) fn forget_idle_fast_batches(&mut self) -> Option<Time> {
+        let batches = &mut self.fast_batches.0;
+        self.cache.visit(batches.len());
+        batches.retain(|_, batch| batch.ends_at > self.now);
+        batches.values().map(|batch| batch.ends_at).min()
+    }
+}

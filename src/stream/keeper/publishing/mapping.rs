@@ -1,0 +1,53 @@
+//! Chooses the client (*agent*) with whose rights a stream's `subject_transform` and `republish` act. Both act with the rights of the
+//! client that has set them, and end when that client loses them. `gate` checks this for each message.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::name::RawFilter;
+
+use crate::config::{Mappings, StreamConfig};
+use crate::keeper::{Author, Rights};
+use crate::rows::StreamRow;
+
+/// Returns the agent with whose rights the mappings of a configuration will apply. `old` is the stream before an update.
+///
+/// Unchanged mappings keep their agent while it has the rights, so that an update by a short-lived agent does not end them later.
+pub(in crate::keeper) fn mapping_agent(
+    config: &StreamConfig,
+    filters: &[RawFilter],
+    old: Option<&StreamRow>,
+    rights: &dyn Rights,
+) -> Result<Option<Box<str>>, ApiError> {
+    let mappings = config.mappings()?;
+    if mappings.iter().next().is_none() {
+        return Ok(None);
+    }
+    let is_unchanged = |old: &&StreamRow| old.config.mappings().is_ok_and(|old| old == mappings);
+    let former = old.filter(is_unchanged).and_then(|old| old.mapped_by.clone());
+    let former_rights = former.as_deref().and_then(|name| rights.of_agent(name));
+    if former_rights.is_some_and(|rights| check_agent(&mappings, filters, &*rights).is_ok()) {
+        return Ok(former);
+    }
+    match (check_agent(&mappings, filters, rights), rights.author()) {
+        (Ok(()), Author::Agent(name)) => Ok(Some(name.into())),
+        (Err(error), _) if former.is_none() => Err(error),
+        _ => Ok(former),
+    }
+}
+
+/// Checks that an agent could move the messages itself.
+fn check_agent(mappings: &Mappings, filters: &[RawFilter], rights: &dyn Rights) -> Result<(), ApiError> {
+    let refusal = |lack: String| {
+        let reason = format!("permission denied: 'subject_transform' or 'republish' needs the right to {lack}");
+        Err(ApiError::new(ErrorKind::NotPermitted, reason))
+    };
+    for transform in mappings.iter() {
+        if let Some(filter) = filters.iter().find(|filter| filter.overlaps(&transform.from) && !rights.may_read(filter))
+        {
+            return refusal(format!("read '{filter}'"));
+        }
+        if !rights.writes_all(&transform.to) {
+            return refusal(format!("write '{}'", transform.to));
+        }
+    }
+    Ok(())
+}

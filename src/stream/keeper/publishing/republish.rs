@@ -1,0 +1,192 @@
+//! Implements the stream setting `republish`, which publishes each stored message once more, under another subject.
+//!
+//! Above the tenant's rate, such messages wait in the *outbox*. While that is full, the gate admits no further messages to streams that
+//! republish. A republished message leaves with the rights of the store. So a stream that takes it obeys none of its headers.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::home::PATH_HEADER;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::OUTBOX_BYTES_MAX;
+use glocal_core::time::Time;
+
+use super::directives::{Directives, Header};
+use super::room::Allowance;
+use crate::clock::text_of;
+use crate::keeper::bounds::expiry::Ttl;
+use crate::keeper::copies::path::{Path, PathVerdict};
+use crate::keeper::gate::{Locked, Stop};
+use crate::keeper::requests::answers::rewrite;
+use crate::keeper::state::audit::Findings;
+use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::rows::{Entry, Stored};
+
+/// Estimated memory of a waiting message besides its contents, in bytes.
+const WAITING_BYTES: u64 = 256;
+
+/// Message that is yet to be republished.
+#[derive(Debug)]
+pub(in crate::keeper) struct Republication {
+    pub(in crate::keeper) message: Locked,
+    /// New subject.
+    pub(in crate::keeper) subject: Arc<str>,
+    /// New headers.
+    pub(in crate::keeper) headers: Bytes,
+    /// Name of the agent that has set `republish`.
+    pub(in crate::keeper) agent: Box<str>,
+}
+
+/// Republished messages that wait for the tenant's rate, oldest first.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Outbox {
+    waiting: VecDeque<Republication>,
+    bytes: u64,
+}
+
+impl Republication {
+    fn bytes(&self) -> u64 {
+        self.message.size() + self.headers.len() as u64 + WAITING_BYTES
+    }
+}
+
+impl Outbox {
+    pub(in crate::keeper) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(in crate::keeper) fn messages(&self) -> u64 {
+        self.waiting.len() as u64
+    }
+
+    pub(in crate::keeper) fn audit(&self, findings: &mut Findings) {
+        findings.compare("size of the outbox", self.bytes, self.waiting.iter().map(Republication::bytes).sum());
+    }
+}
+
+impl Operation {
+    /// Returns true for a message that a stream has republished.
+    pub(in crate::keeper) fn is_republished(&self, directives: &Directives<'_>) -> bool {
+        directives.raw(Header::Path).is_some() && self.rights.comes_from_store()
+    }
+}
+
+impl Keeper {
+    /// Returns the size from which the outbox is full. It is never 0.
+    pub(in crate::keeper) fn outbox_bytes_max(&self) -> u64 {
+        (self.memory_bytes_max / 8).clamp(1, OUTBOX_BYTES_MAX)
+    }
+
+    /// Republishes a new message once. `previous` is the sequence of the message before it with the same subject, or 0.
+    pub(in crate::keeper) fn republish(&mut self, id: StreamId, entry: &Entry, previous: u64) -> Result<(), StepError> {
+        let stream = self.catalog.stream(id)?;
+        if stream.republish_from == 0 || entry.seq < stream.republish_from {
+            return Ok(());
+        }
+        let transform = stream.mappings.as_ref().and_then(|mappings| mappings.output.as_ref());
+        if let Some(transform) = transform.filter(|transform| transform.matches(&entry.subject)) {
+            let subject = transform.apply(&entry.subject);
+            match subject.map(|subject| self.republication(id, entry.seq, subject, previous)) {
+                Some(Ok(republication)) => self.add_to_outbox(republication),
+                Some(Err(StepError::Refused(_))) | None => self.lost.refused += 1,
+                Some(Err(missing)) => return Err(missing),
+            }
+        }
+        self.catalog.stream_mut(id)?.republish_from = entry.seq + 1;
+        Ok(())
+    }
+
+    fn republication(
+        &mut self,
+        id: StreamId,
+        seq: u64,
+        subject: Arc<str>,
+        previous: u64,
+    ) -> Result<Republication, StepError> {
+        let mut message = self.message(id, seq, 1)?;
+        let own = self.full_name(id)?;
+        let path = Path::of(message.headers());
+        let has_passed = path.passage(&own) != PathVerdict::Open;
+        let path = path.through(&[], own);
+        if has_passed || path.passage("") != PathVerdict::Open {
+            return Err(ApiError::copy_loop().into());
+        }
+
+        let row = &self.catalog.stream(id)?.row;
+        let is_bare = row.config.republish.as_ref().is_some_and(|republish| republish.headers_only);
+        let size = message.payload_bytes().to_string();
+        let facts = [
+            ("Nats-Stream", row.config.name.as_str()),
+            ("Nats-Subject", message.subject()),
+            ("Nats-Sequence", &seq.to_string()),
+            ("Nats-Time-Stamp", &text_of(message.ns())),
+            ("Nats-Last-Sequence", &previous.to_string()),
+            (PATH_HEADER, &path.text()),
+        ];
+        let facts: Vec<_> = facts.into_iter().chain(is_bare.then_some(("Nats-Msg-Size", size.as_str()))).collect();
+        let headers = rewrite(message.headers(), &facts, &[]);
+        if is_bare {
+            message.drop_payload();
+        }
+        Ok(Republication { message, subject, headers, agent: row.mapped_by.clone().unwrap_or_default() })
+    }
+
+    fn add_to_outbox(&mut self, republication: Republication) {
+        self.outbox.bytes += republication.bytes();
+        self.outbox.waiting.push_back(republication);
+        // Without a backlog, the message leaves with the commit that stores it.
+        let _ = self.send_from_outbox();
+        if !self.outbox.waiting.is_empty() {
+            self.agenda.wake(Owner::Outbox, self.now);
+        }
+    }
+
+    /// Republishes the oldest waiting message. When none can leave, returns the time of the next one.
+    pub(in crate::keeper) fn send_from_outbox(&mut self) -> Progress<Option<Time>> {
+        let Some(first) = self.outbox.waiting.pop_front() else {
+            self.outbox.waiting.shrink_to_fit();
+            return Progress::Done(None);
+        };
+        // Markers and dead letters enter their streams even if the outbox is full. None is dropped, so the rate gives way at last.
+        let may_wait = self.outbox.bytes - first.bytes() < 2 * self.outbox_bytes_max();
+        match self.release_republished(&first, may_wait) {
+            Ok(answer) => self.output.answers.push(answer),
+            Err(Stop::Refused(_)) => self.lost.refused += 1,
+            Err(Stop::Waits(until)) => {
+                self.outbox.waiting.push_front(first);
+                return Progress::Done(Some(until));
+            }
+        }
+        self.outbox.bytes -= first.bytes();
+        self.cache.cost += first.headers.len() as u64;
+        Progress::More
+    }
+
+    /// Stores a message that another stream has republished.
+    pub(in crate::keeper) fn store_republished(
+        &mut self,
+        stream: StreamId,
+        directives: &Directives<'_>,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        if Path::of(&operation.headers).passage(&self.full_name(stream)?) != PathVerdict::Open {
+            return Err(ApiError::copy_loop().into());
+        }
+        done!(self.settle_for_room(stream)?);
+        let config = &self.catalog.stream(stream)?.row.config;
+        if config.allow_msg_counter {
+            return Err(ApiError::from(ErrorKind::IncrementWithPayload).into());
+        }
+        let Operation { subject, mut headers, payload, .. } = operation.clone();
+        let ttl = Ttl::of_copy(directives, config).map(|ttl| ttl.fit(config, &mut headers));
+        let message = Stored { subject, ns: self.clock.ns, headers, payload };
+        let admission = self.admit_republished(stream, message, &*operation.rights)?;
+        self.check_room(stream, admission.message(), Allowance::default())?;
+        self.append_expiring(&admission, Entry::default(), ttl)?;
+        // No publisher has paid for its deliveries.
+        self.note_moved(stream);
+        self.catalog.tenant.published += 1;
+        Ok(Progress::Done(()))
+    }
+}

@@ -1,0 +1,286 @@
+//! Implements JetStream's scheduled messages, which a stream publishes at a later time, once or repeatedly.
+//!
+//! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its subject. When it
+//! is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels the schedule.
+//! The row of a schedule has the name of its publisher, on whose behalf the copies are stored.
+
+use bytes::Bytes;
+use glocal_core::jetstream::duration_ns;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
+use glocal_core::name::RawName;
+use jiff::tz::TimeZone;
+
+use super::directives::{Directives, Header};
+use super::room::Allowance;
+use crate::clock;
+use crate::config::literal;
+use crate::cron::{Cron, zone_named};
+use crate::keeper::bounds::budget::{Amount, Work};
+use crate::keeper::bounds::expiry::Ttl;
+use crate::keeper::gate::{Admission, Locked, Publish};
+use crate::keeper::requests::answers::rewrite;
+use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, Stored};
+
+/// Beginnings of the headers that the copy does not get.
+const DROPPED: [&str; 5] = ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
+
+/// First byte of the row of a schedule. The name of its publisher follows, except in rows of releases up to 0.6.0.
+const PUBLISHES: u8 = 0;
+
+/// Value of `Nats-Schedule`. Times are in nanoseconds.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::keeper) enum Pattern {
+    At(u64),
+    Every(u64),
+    Cron(Cron, TimeZone),
+}
+
+impl Keeper {
+    /// Checks the schedule of a publish. Returns its first time, or 0 if the publish has no schedule.
+    pub(in crate::keeper) fn check_schedule(&mut self, publish: &Publish<'_>) -> Result<u64, StepError> {
+        let stream = publish.stream();
+        let directives = publish.directives();
+        let asking = [Header::Schedule, Header::ScheduleTarget, Header::ScheduleTtl, Header::ScheduleZone];
+        if asking.into_iter().all(|header| directives.text(header).is_none()) {
+            return Ok(0);
+        }
+        let config = &self.catalog.stream(stream)?.row.config;
+        if !config.allow_msg_schedules {
+            return Err(ApiError::no_schedules().into());
+        }
+        // The index has one time for each message.
+        if directives.text(Header::Ttl).is_some() {
+            return Err(ApiError::expiring_schedule().into());
+        }
+        let renamed = |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
+        Ttl::read(directives, Header::ScheduleTtl, config).map_err(renamed)?;
+        let pattern = Pattern::of(directives)?;
+        let target = directives.text(Header::ScheduleTarget).and_then(literal).ok_or_else(ApiError::schedule_target)?;
+        // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
+        if *target.as_str() == **publish.subject() || self.stream_for(target.as_str()) != Some(stream) {
+            return Err(ApiError::schedule_target().into());
+        }
+        if directives.text(Header::Rollup) == Some("all") {
+            return Err(ApiError::schedule_rollup().into());
+        }
+
+        // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest text.
+        let next_ns = pattern.repeats().then_some(u64::MAX);
+        let message = publish.message(self.clock.ns);
+        let headers = headers_of_copy(&message.headers, &message.subject, directives, next_ns);
+        let copy = Stored { subject: target.as_str().into(), headers, ..message };
+        self.check_room(stream, &copy, Allowance::credit(u64::MAX))?;
+
+        Ok(self.due_ns(&pattern, self.clock.ns, self.clock.ns).ok_or_else(ApiError::schedule_pattern)?)
+    }
+
+    /// Checks a schedule that another server has stored at the time `ns`, and returns its next time.
+    pub(in crate::keeper) fn resumed_schedule(
+        &mut self,
+        stream: StreamId,
+        directives: &Directives<'_>,
+        ns: u64,
+    ) -> Result<u64, ApiError> {
+        directives.check_supported("Nats-Schedule-")?;
+        let pattern = Pattern::of(directives)?;
+        let is_stored = |target: &RawName<'_>| {
+            self.catalog.stream(stream).is_ok_and(|stream| stream.subjects().iter().any(|one| one.matches(*target)))
+        };
+        let target = directives.text(Header::ScheduleTarget).and_then(literal);
+        target.filter(is_stored).ok_or_else(ApiError::schedule_target)?;
+        Ttl::read(directives, Header::ScheduleTtl, &self.catalog.stream(stream)?.row.config)?;
+        self.due_ns(&pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
+    }
+
+    /// Returns the time of a single schedule, or the first time after `from_ns` of a repeating one. Periods count from `since_ns`.
+    pub(in crate::keeper) fn due_ns(&mut self, pattern: &Pattern, since_ns: u64, from_ns: u64) -> Option<u64> {
+        match *pattern {
+            // 0 would mean that there is no schedule.
+            Pattern::At(ns) => Some(ns.max(1)),
+            Pattern::Every(period_ns) => Some(from_ns.saturating_add(period_ns - (from_ns - since_ns) % period_ns)),
+            Pattern::Cron(cron, ref zone) => {
+                let (next_ns, days) = cron.next_after(from_ns, zone);
+                self.cache.visit(days);
+                next_ns
+            }
+        }
+    }
+
+    /// Checks the headers by which a publish cancels a schedule. Returns the sequence of the schedule if there is one.
+    ///
+    /// Any other use of these headers is refused: readers take them as proof that a schedule has published the message.
+    pub(in crate::keeper) fn check_cancellation(
+        &mut self,
+        publish: &Publish<'_>,
+    ) -> Result<Progress<Option<u64>>, StepError> {
+        let stream = publish.stream();
+        let directives = publish.directives();
+        let subject = match (directives.text(Header::ScheduleNext), directives.text(Header::Scheduler)) {
+            (None, None) => return Ok(Progress::Done(None)),
+            (Some("purge"), Some(subject)) if *subject != **publish.subject() => literal(subject),
+            _ => None,
+        };
+        let subject = subject.ok_or_else(ApiError::scheduler)?;
+        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+            return Err(ApiError::no_schedules().into());
+        }
+        let Some(seq) = done!(self.last_of(stream, subject.as_str(), true)?) else { return Ok(Progress::Done(None)) };
+        match self.entry(stream, seq)? {
+            Some(entry) if self.is_schedule(stream, entry)? => Ok(Progress::Done(Some(seq))),
+            _ => Err(ApiError::scheduler().into()),
+        }
+    }
+
+    /// Publishes the first scheduled message, or deletes the first one with a time to live, if it is due. Otherwise notes its time.
+    pub(in crate::keeper) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
+        let state = self.state(stream)?;
+        let ns = self.aging_ns(self.catalog.stream(stream)?);
+        let first = self.cache.first_key(stream.key(Kind::Schedule, state.schedule_ns, 0))?;
+        let Some(key) = first.filter(|key| key.a <= ns) else {
+            self.state_mut(stream)?.schedule_ns = first.map_or(0, |key| key.a);
+            return Ok(());
+        };
+
+        let entry = self.prepare_removal(stream, key.b)?.ok_or_else(ApiError::damaged)?;
+        if !self.is_schedule(stream, &entry)? {
+            return self.expire(stream, &entry);
+        }
+        match self.message(stream, key.b, 1) {
+            Ok(message) => self.publish_scheduled(key, entry, message),
+            Err(StepError::Refused(_)) => self.drop_schedule(key, entry),
+            Err(missing) => Err(missing),
+        }
+    }
+
+    /// Stores the copy of a schedule that is due, and plans the next one.
+    fn publish_scheduled(&mut self, key: Key, entry: Entry, message: Locked) -> Result<(), StepError> {
+        let stream = StreamId::of(key);
+        let ns = self.clock.ns;
+        let block = message.headers().clone();
+        let directives = Directives::parse(&block);
+        let served_ns = self.catalog.stream(stream)?.row.migration.as_ref().map_or(0, |moved| moved.served_ns);
+        if key.a <= served_ns
+            && let Some(due_ns) = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, key.a, served_ns))
+        {
+            return self.move_schedule(key, Entry { due_ns, ..entry });
+        }
+        // Periods are skipped in which the home was down, or in which the tenant's schedules are above its rates.
+        let paid_at = self.budget.paid_at(Work::Schedule, None, Amount::message(entry.bytes), self.now);
+        let from_ns = self.clock.ns_at(paid_at).max(ns);
+        let next_ns = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, key.a, from_ns));
+        let Some(target) = directives.text(Header::ScheduleTarget) else { return self.drop_schedule(key, entry) };
+        let mut headers = headers_of_copy(&block, &entry.subject, &directives, next_ns);
+        let config = &self.catalog.stream(stream)?.row.config;
+        let ttl = Ttl::read(&directives, Header::ScheduleTtl, config)?.map(|ttl| ttl.fit(config, &mut headers));
+
+        let author = self.author_of(key)?;
+        let copy = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
+        // The last copy of a schedule replaces the schedule itself, so it needs no room.
+        let allowance = match next_ns {
+            None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
+            Some(_) => Allowance::default(),
+        };
+        let fitting = |copy: Admission| self.check_room(stream, copy.message(), allowance).map(|()| copy);
+        let due_ns = match (copy.map_err(StepError::from).and_then(fitting), next_ns) {
+            (Ok(copy), None) => {
+                // The step must not miss the block of the copy after the removal.
+                self.cache.block(stream, self.state(stream)?.last)?;
+                self.remove(stream, entry.seq)?;
+                return self.append_expiring(&copy, Entry::default(), ttl).map(drop);
+            }
+            (Ok(copy), Some(next_ns)) => {
+                self.append_expiring(&copy, Entry::default(), ttl)?;
+                next_ns
+            }
+            // Without room or without the right, a repeating schedule skips this period, and a single one tries again.
+            (Err(StepError::Refused(_)), _) => {
+                self.budget.charge(Work::Schedule, None, Amount::message(entry.bytes), self.now);
+                next_ns.unwrap_or(from_ns.saturating_add(STREAM_RETRY_MS * 1_000_000))
+            }
+            (Err(missing), _) => return Err(missing),
+        };
+        self.move_schedule(key, Entry { due_ns, ..entry })
+    }
+
+    /// Notes the publisher of a new schedule in its row.
+    pub(in crate::keeper) fn sign_schedule(&mut self, key: Key, author: &str) {
+        self.cache.put(key, Some([&[PUBLISHES], author.as_bytes()].concat()));
+    }
+
+    /// Returns the publisher of a schedule, if its row has one.
+    fn author_of(&self, key: Key) -> Result<Option<String>, StepError> {
+        let name = self.cache.value(key, key.next())?.and_then(|value| value.strip_prefix(&[PUBLISHES]));
+        Ok(name.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()))
+    }
+
+    /// Gives the schedule with this key the time in `entry`. The time is a part of the key, so the row moves.
+    pub(in crate::keeper) fn move_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
+        let author = self.author_of(key)?;
+        let moved = Key { a: entry.due_ns, ..key };
+        self.cache.put(key, None);
+        self.index(StreamId::of(key), entry)?;
+        self.sign_schedule(moved, author.as_deref().unwrap_or_default());
+        Ok(())
+    }
+
+    /// Makes a damaged schedule an ordinary message, so that it does not hold up the later ones.
+    fn drop_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
+        self.cache.put(key, None);
+        Ok(self.index(StreamId::of(key), Entry { due_ns: 0, ..entry })?)
+    }
+}
+
+/// Returns the headers of the message that the schedule under `subject` publishes.
+fn headers_of_copy(block: &[u8], subject: &str, directives: &Directives<'_>, next_ns: Option<u64>) -> Bytes {
+    let next = next_ns.map_or_else(|| "purge".to_owned(), clock::text_of);
+    let mut facts = vec![(Header::Scheduler.name(), subject), (Header::ScheduleNext.name(), &next)];
+    facts.extend(directives.text(Header::ScheduleTtl).map(|ttl| (Header::Ttl.name(), ttl)));
+    rewrite(block, &facts, &DROPPED)
+}
+
+impl Pattern {
+    fn of(directives: &Directives<'_>) -> Result<Self, ApiError> {
+        let zone =
+            directives.text(Header::ScheduleZone).map(|name| zone_named(name).ok_or_else(ApiError::schedule_time_zone));
+        match (zone.transpose()?, directives.text(Header::Schedule).and_then(Self::parse)) {
+            (None, Some(pattern)) => Ok(pattern),
+            (Some(zone), Some(Self::Cron(cron, _))) => Ok(Self::Cron(cron, zone)),
+            _ => Err(ApiError::schedule_pattern()),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        match text.split_once(' ') {
+            Some(("@at", time)) => clock::parse(time).map(Self::At),
+            Some(("@every", period)) => duration_ns(period).filter(|ns| *ns >= SCHEDULE_PERIOD_NS_MIN).map(Self::Every),
+            _ => Cron::parse(text).map(|cron| Self::Cron(cron, TimeZone::UTC)),
+        }
+    }
+
+    const fn repeats(&self) -> bool {
+        !matches!(self, Self::At(_))
+    }
+}
+
+/// Returns the pattern of a repeating schedule.
+pub(in crate::keeper) fn repeating(directives: &Directives<'_>) -> Option<Pattern> {
+    Pattern::of(directives).ok().filter(Pattern::repeats)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_are_times_or_periods_of_at_least_a_second() {
+        assert_eq!(Pattern::parse("@at 1970-01-01T00:00:02Z"), Some(Pattern::At(2_000_000_000)));
+        assert_eq!(Pattern::parse("@every 1h1m1.5s"), Some(Pattern::Every(3_661_500_000_000)));
+        for text in ["@every 999ms", "@every 5", "@every -5s", "@every ", "@every 9999999999h", "@at noon", "* * * * *"]
+        {
+            assert_eq!(Pattern::parse(text), None, "{text}");
+        }
+    }
+}

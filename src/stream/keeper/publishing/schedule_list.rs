@@ -1,0 +1,98 @@
+//! Lists the scheduled messages of a stream in pages, for the request `$JS.API.STREAM.SCHEDULES.<stream>`.
+//!
+//! Pages follow the sequences. Unlike the times of schedules, these do not change between two pages.
+
+use glocal_core::limits::{SCHEDULE_PAGE_MAX, SCHEDULE_PAGE_SCANNED_MAX};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::directives::{Directives, Header};
+use crate::clock::text_of;
+use crate::config::read_json;
+use crate::keeper::reading::search::{Search, optional_filter};
+use crate::keeper::requests::answers::merged;
+use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::rows::Entry;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Request {
+    /// Lowest sequence.
+    seq: u64,
+    /// Filter for the subjects under which the schedules are stored.
+    filter: String,
+}
+
+impl Keeper {
+    /// Returns one page, and under `next_seq` the start of the next one. Each step after the search reads one message.
+    pub(in crate::keeper) fn list_schedules(
+        &mut self,
+        name: &str,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let request: Request = read_json(&operation.payload)?;
+        let stream = self.scope(name)?.stream;
+        let filters = optional_filter(&request.filter)?;
+        self.check_search(stream, &filters, &*operation.rights)?;
+        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+            return Ok(Progress::Done(json!({ "schedules": [] })));
+        }
+        let job = self.job();
+        job.may_step_aside = true;
+        let index = job.done;
+
+        let from = request.seq.min(self.state(stream)?.last + 1);
+        // `found` is the start of the next page. Messages with a time to live are due at some time, too.
+        let note_due = |search: &mut Search, entry: &Entry| {
+            search.visited += 1;
+            if search.sequences.len() == SCHEDULE_PAGE_MAX || search.visited > SCHEDULE_PAGE_SCANNED_MAX {
+                search.found = Some(entry.seq);
+                return false;
+            }
+            search.sequences.extend((entry.due_ns != 0).then_some(entry.seq));
+            true
+        };
+        let search = done!(self.search(stream, from, &filters, note_due)?);
+        let mut next_seq = search.found;
+
+        if let Some(&seq) = search.sequences.get(index) {
+            let item = self.describe_schedule(stream, seq, &*operation.rights)?;
+            let room_bytes = self.page_bytes() as u64;
+            let job = self.job();
+            // The cursor counts the bytes of the page.
+            job.cursor += item.as_ref().map_or(0, |item| item.to_string().len() as u64);
+            if job.cursor <= room_bytes || job.items.is_empty() {
+                job.items.extend(item);
+                job.done += 1;
+                return Ok(Progress::More);
+            }
+            next_seq = Some(seq);
+        }
+        let schedules = std::mem::take(&mut self.job().items);
+        Ok(Progress::Done(merged(json!({ "schedules": schedules }), json!({ "next_seq": next_seq }))))
+    }
+
+    /// Returns the facts about a message, if it is a waiting schedule.
+    fn describe_schedule(
+        &mut self,
+        stream: StreamId,
+        seq: u64,
+        rights: &dyn Rights,
+    ) -> Result<Option<Value>, StepError> {
+        let Some(entry) = self.entry(stream, seq)?.cloned() else { return Ok(None) };
+        if !self.is_schedule(stream, &entry)? {
+            return Ok(None);
+        }
+        let message = self.message(stream, seq, 1)?;
+        let message = self.release_to_request(message, rights)?;
+        let directives = Directives::parse(&message.headers);
+        Ok(Some(json!({
+            "seq": seq,
+            "subject": &*entry.subject,
+            "schedule": directives.text(Header::Schedule),
+            "target": directives.text(Header::ScheduleTarget),
+            "created": text_of(message.ns),
+            "next": text_of(entry.due_ns),
+        })))
+    }
+}

@@ -1,0 +1,124 @@
+//! Keeps readers from getting messages that have expired, but that their stream has not deleted yet.
+//!
+//! A stream deletes one message in each step. After a long stop of the home, or with a lowered `max_age`, that takes a while. A reader
+//! must not get such a message meanwhile, so its own steps delete it first.
+
+use glocal_core::limits::EXPIRY_WAIT_MS_MAX;
+use glocal_core::time::Time;
+
+use crate::config::Retention;
+use crate::keeper::bounds::expiry::NEVER_NS;
+use crate::keeper::publishing::directives::{Directives, Header};
+use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
+
+/// Progress of an operation that waits for the deletion of expired messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::keeper) enum Expiry {
+    #[default]
+    Unchecked,
+    /// It waits for those that had expired at its beginning. Later ones could keep it waiting for ever.
+    Awaited { until_ns: u64, began: Time },
+    /// Its own work has begun, which deletions in its steps would disturb.
+    Passed,
+}
+
+impl Keeper {
+    /// Works for a stream until it has deleted a message, if the time of this message is over.
+    pub(in crate::keeper) fn expire_before_delivery(
+        &mut self,
+        stream: StreamId,
+        seq: u64,
+    ) -> Result<Progress, StepError> {
+        let is_expired = self.is_expired(stream, seq);
+        self.work_if(stream, is_expired)
+    }
+
+    /// Lets a request wait for the expired messages of its stream. `request` is the subject after `$JS.API.`.
+    pub(in crate::keeper) fn expire_before_request(&mut self, request: &str) -> Result<Progress, StepError> {
+        let mut tokens = request.split('.');
+        let tokens: [&str; 4] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
+        let (name, wait_ms_max) = match tokens {
+            ["DIRECT", "GET", name, _] | ["STREAM", "MSG", "GET", name] => (name, None),
+            // A watcher waits for as many messages as the answer calls pending. The update of a queue's consumer cannot step aside.
+            ["CONSUMER", "CREATE", name, _] | ["CONSUMER", "DURABLE", "CREATE", name] if !self.is_queue(name) => {
+                (name, None)
+            }
+            // Clients ask for this before anything else, so the wait is limited. The answer correctly counts what is still stored.
+            ["STREAM" | "CONSUMER", "INFO", name, _] => (name, Some(EXPIRY_WAIT_MS_MAX)),
+            _ => return Ok(Progress::Done(())),
+        };
+        let Ok(stream) = self.catalog.stream_id(name) else { return Ok(Progress::Done(())) };
+        let progress = self.await_expiry(stream, wait_ms_max)?;
+        self.job().may_step_aside |= progress == Progress::More;
+        Ok(progress)
+    }
+
+    fn is_queue(&self, name: &str) -> bool {
+        let stream = self.catalog.stream_id(name).and_then(|id| self.catalog.stream(id));
+        stream.is_ok_and(|stream| stream.row.config.retention == Retention::WorkQueue)
+    }
+
+    /// Lets a publish wait if it has a condition about its subject, as that of a lock has.
+    pub(in crate::keeper) fn expire_before_publish(
+        &mut self,
+        stream: StreamId,
+        directives: &Directives<'_>,
+    ) -> Result<Progress, StepError> {
+        if directives.raw(Header::ExpectedSubjectSequence).is_none() {
+            return Ok(Progress::Done(()));
+        }
+        self.await_expiry(stream, None)
+    }
+
+    fn await_expiry(&mut self, stream: StreamId, wait_ms_max: Option<u64>) -> Result<Progress, StepError> {
+        let (until_ns, began) = match self.job().expiry {
+            Expiry::Unchecked => (self.clock.ns, self.now),
+            Expiry::Awaited { until_ns, began } => (until_ns, began),
+            Expiry::Passed => return Ok(Progress::Done(())),
+        };
+        self.job().expiry = Expiry::Awaited { until_ns, began };
+        if wait_ms_max.is_none_or(|millis| self.now < began.plus_millis(millis)) {
+            let is_overdue = self.is_overdue(stream, until_ns);
+            done!(self.work_if(stream, is_overdue)?);
+        }
+        self.job().expiry = Expiry::Passed;
+        Ok(Progress::Done(()))
+    }
+
+    /// Makes one step of a stream's work if it is needed. A stream that cannot delete, because a row is damaged, stops no reader.
+    fn work_if(&mut self, stream: StreamId, is_needed: Result<bool, StepError>) -> Result<Progress, StepError> {
+        let result = match is_needed {
+            Ok(true) => self.maintain_stream(stream),
+            Ok(false) => return Ok(Progress::Done(())),
+            Err(error) => Err(error),
+        };
+        match result {
+            Ok(progress) => Ok(progress.map(drop)),
+            Err(StepError::Refused(_)) => Ok(Progress::Done(())),
+            Err(missing) => Err(missing),
+        }
+    }
+
+    /// Returns true if a stream may have a message whose time was over at `ns`.
+    fn is_overdue(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
+        let stream = self.catalog.stream(stream_id)?;
+        let has_ttls = stream.row.config.allow_msg_ttl && !stream.row.config.sealed;
+        if has_ttls && (1..=ns.saturating_sub(self.lead_ns(stream))).contains(&stream.state.schedule_ns) {
+            return Ok(true);
+        }
+        Ok(self.expires_ns(stream_id)?.is_some_and(|end_ns| end_ns <= ns))
+    }
+
+    fn is_expired(&self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
+        // Nearly always, this needs no row.
+        if !self.is_overdue(stream, self.clock.ns)? {
+            return Ok(false);
+        }
+        let ns = self.aging_ns(self.catalog.stream(stream)?);
+        let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
+        let max_age = self.catalog.stream(stream)?.row.config.max_age;
+        let age_ns = ns.saturating_sub(self.born_ns(self.catalog.stream(stream)?, entry.ns));
+        let is_too_old = max_age != 0 && entry.due_ns != NEVER_NS && age_ns >= max_age;
+        Ok((is_too_old || (1..=ns).contains(&entry.due_ns)) && !self.is_schedule(stream, entry)?)
+    }
+}

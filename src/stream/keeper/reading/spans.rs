@@ -1,0 +1,173 @@
+//! Writes and invalidates the summaries that speed up searches in a stream, see [`crate::summary`].
+//!
+//! - A large stream writes the summary of each span that has filled. A search writes those that are missing or damaged.
+//! - In a log, messages leave at the front, and other deletions are rare. Each of those lowers the counts of its summary.
+//! - Queues and streams with a limit for each subject delete anywhere, all the time. They leave their summaries as they are, and
+//!   note up to which span the counts are too high. Such a summary still shows where nothing matches.
+//! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives its span.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
+use siphasher::sip128::SipHasher13;
+
+use crate::config::Retention;
+use crate::keeper::state::cache::READ_BYTES_PER_COST;
+use crate::keeper::{Cache, Keeper, StepError, StreamId};
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, Summarized};
+use crate::summary::{self, SPAN, SpanSubjects, Summary};
+
+/// Fewest messages in a span with a summary.
+const SPAN_MESSAGES_MIN: usize = 64;
+/// Work for one token of a new summary, in visits.
+const TOKEN_VISITS: usize = 3;
+
+/// Facts about the summaries of one stream, for one step.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keeper) struct Spans {
+    pub(in crate::keeper) stream: StreamId,
+    /// First sequence of the stream.
+    pub(in crate::keeper) first: u64,
+    /// First span from which on there are no summaries.
+    pub(in crate::keeper) end: u64,
+    pub(in crate::keeper) hasher: SipHasher13,
+    counted_from: u64,
+    /// True if deletions lower the counts.
+    is_log: bool,
+    may_write: bool,
+}
+
+impl Spans {
+    pub(in crate::keeper) const fn key(&self, span: u64) -> Key {
+        self.stream.key(Kind::Summary, span, 0)
+    }
+
+    /// Returns the first span that no deletion at the front has reached.
+    const fn after_front(&self) -> u64 {
+        self.first / SPAN + 1
+    }
+
+    /// Returns true if the counts in the summary of a span are exact, provided that it has one.
+    pub(in crate::keeper) fn is_counted(&self, span: u64) -> bool {
+        (self.counted_from.max(self.after_front())..self.end).contains(&span)
+    }
+
+    /// Writes the summary of a span that has filled. Returns false if it gets none.
+    pub(in crate::keeper) fn summarize(&self, cache: &mut Cache, span: u64) -> Result<bool, StepError> {
+        if !self.may_write || span < self.after_front() {
+            return Ok(false);
+        }
+        let last = (span + 1) * SPAN - 1;
+        let mut entries: Vec<&Entry> = Vec::new();
+        loop {
+            let from = entries.last().map_or(span * SPAN, |entry| entry.seq + 1);
+            match cache.entries(self.stream, from, last) {
+                Ok([]) => break,
+                Ok(block) => entries.extend(block),
+                // A scan reports the damage if it comes that far.
+                Err(StepError::Refused(_)) => return Ok(false),
+                Err(missing) => return Err(missing),
+            }
+        }
+
+        let span_subjects = if entries.len() < SPAN_MESSAGES_MIN { None } else { SpanSubjects::of(&entries) };
+        let visited = entries.len() + TOKEN_VISITS * span_subjects.as_ref().map_or(0, SpanSubjects::token_count);
+        let value = span_subjects.map(|span_subjects| span_subjects.encode(self.hasher));
+        cache.visit(visited);
+        let Some(value) = value else { return Ok(false) };
+        cache.put(self.key(span), Some(value));
+        Ok(true)
+    }
+}
+
+impl Keeper {
+    pub(in crate::keeper) fn spans(&self, id: StreamId) -> Result<Spans, ApiError> {
+        let stream = self.catalog.stream(id)?;
+        let config = &stream.row.config;
+        Ok(Spans {
+            stream: id,
+            first: stream.state.first,
+            end: stream.row.summarized.end,
+            hasher: self.catalog.hasher(),
+            counted_from: stream.row.summarized.counted_from,
+            is_log: config.retention == Retention::Limits && config.max_msgs_per_subject <= 0,
+            // The rest of a full disk is for acknowledgements and deletions.
+            may_write: !self.is_full,
+        })
+    }
+
+    fn summarized_mut(&mut self, stream: StreamId) -> Result<&mut Summarized, ApiError> {
+        self.cache.touch(stream.key(Kind::Stream, 0, 0));
+        Ok(&mut self.catalog.stream_mut(stream)?.row.summarized)
+    }
+
+    /// Writes the summary of the next span that has filled. Returns false if there is no such work.
+    pub(in crate::keeper) fn summarize_next(&mut self, stream: StreamId) -> Result<bool, StepError> {
+        let state = self.state(stream)?;
+        if state.messages <= UNSUMMARIZED_MESSAGES_MAX || self.is_full {
+            return Ok(false);
+        }
+        let spans = self.spans(stream)?;
+        let next = spans.end.max(spans.after_front());
+        let filled = (state.last + 1) / SPAN;
+        if next >= filled {
+            return Ok(false);
+        }
+
+        // One step passes a gap of any length.
+        let span = match self.cache.entries(stream, next * SPAN, filled * SPAN - 1) {
+            Ok(entries) => entries.first().map_or(filled - 1, |entry| entry.seq / SPAN),
+            Err(StepError::Refused(_)) => next,
+            Err(missing) => return Err(missing),
+        };
+        spans.summarize(&mut self.cache, span)?;
+        self.summarized_mut(stream)?.end = span + 1;
+        Ok(true)
+    }
+
+    /// Reads the row that [`Self::uncount`] needs.
+    pub(in crate::keeper) fn prepare_uncount(&self, stream: StreamId, seq: u64) -> Result<(), StepError> {
+        let spans = self.spans(stream)?;
+        let key = spans.key(seq / SPAN);
+        if spans.is_log
+            && spans.is_counted(key.a)
+            && let Err(missing @ StepError::Missing(_)) = self.cache.value(key, key.next())
+        {
+            return Err(missing);
+        }
+        Ok(())
+    }
+
+    /// Keeps the summary of a span true after the index has lost an entry.
+    pub(in crate::keeper) fn uncount(&mut self, stream: StreamId, entry: &Entry) -> Result<(), ApiError> {
+        let spans = self.spans(stream)?;
+        let key = spans.key(entry.seq / SPAN);
+        if key.a >= spans.end {
+            return Ok(());
+        }
+        if spans.is_counted(key.a) {
+            if spans.is_log {
+                self.lower_counts(key, entry);
+                return Ok(());
+            }
+            self.summarized_mut(stream)?.counted_from = key.a + 1;
+        }
+        if self.cache.block(stream, entry.seq).is_ok_and(<[Entry]>::is_empty) {
+            self.cache.put(key, None);
+        }
+        Ok(())
+    }
+
+    /// Takes a message out of a summary. Deletes the summary instead if it is damaged, or has too few messages left.
+    fn lower_counts(&mut self, key: Key, entry: &Entry) {
+        let value = match self.cache.value(key, key.next()) {
+            Ok(None) => return,
+            Ok(Some(value)) => summary::without(value, &entry.subject),
+            Err(_) => None,
+        };
+        self.cache.cost += value.as_ref().map_or(0, Vec::len) as u64 / READ_BYTES_PER_COST;
+        let is_useful =
+            |value: &Vec<u8>| Summary::decode(value).is_some_and(|left| left.messages >= SPAN_MESSAGES_MIN as u64);
+        self.cache.put(key, value.filter(is_useful));
+    }
+}

@@ -1,0 +1,186 @@
+//! Iterates over the messages of a stream that match subject filters. All searches and counts consist of such *walks*.
+//!
+//! A walk asks the summary of each span (a fixed range of sequences) that it enters at the span's beginning. It passes the span if
+//! nothing matches, or if its visitor needs only the number of matches. It scans the index everywhere else, so a summary may be
+//! missing or damaged.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use glocal_core::limits::COMMIT_QUANTUM_BYTES;
+use glocal_core::name::RawFilter;
+
+use super::spans::Spans;
+use crate::keeper::state::catalog::matches;
+use crate::keeper::{Cache, Progress, StepError};
+use crate::rows::Entry;
+use crate::summary::{SPAN, Summary};
+
+/// Number of bytes of a summary that are searched for the cost of one visit.
+const SEARCHED_BYTES_PER_VISIT: usize = 64;
+
+/// Matches that a walk shows to its visitor. The visitor returns true to pass them.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keeper) enum Matched<'e> {
+    /// One message. If the visitor does not pass it, the walk ends with its cursor there.
+    Message(&'e Entry),
+    /// Number of all matches in a span. If the visitor does not pass them, the walk shows them one by one.
+    Span(u64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keeper) struct Walk<'f> {
+    spans: Spans,
+    filters: &'f [RawFilter],
+    /// Last sequence of the walk.
+    last: u64,
+    /// Earlier messages do not match.
+    from_ns: u64,
+    /// True if the visitor wants [`Matched::Span`].
+    counts: bool,
+}
+
+/// Next move of a walk.
+#[derive(Clone, Copy, Debug)]
+enum Move {
+    /// Continue at this sequence.
+    To(u64),
+    /// Scan the next block of the index. Rows may be read up to this sequence.
+    Scan(u64),
+}
+
+impl<'f> Walk<'f> {
+    pub(in crate::keeper) const fn new(spans: Spans, filters: &'f [RawFilter], last: u64) -> Self {
+        Self { spans, filters, last, from_ns: 0, counts: false }
+    }
+
+    /// Leaves out the messages that were stored before a time.
+    pub(in crate::keeper) const fn since(self, from_ns: u64) -> Self {
+        Self { from_ns, ..self }
+    }
+
+    /// Shows whole spans where their counts are known. The filters must not overlap.
+    pub(in crate::keeper) const fn counting(self) -> Self {
+        Self { counts: true, ..self }
+    }
+
+    /// Moves a cursor to the next match, and returns it.
+    pub(in crate::keeper) fn find(
+        &self,
+        cache: &mut Cache,
+        cursor: &mut u64,
+    ) -> Result<Progress<Option<Entry>>, StepError> {
+        let mut found = None;
+        let progress = self.run(cache, cursor, |met| {
+            if let Matched::Message(entry) = met {
+                found = Some(entry.clone());
+            }
+            false
+        })?;
+        Ok(progress.map(|()| found))
+    }
+
+    /// Moves a cursor past the last sequence, or to the first message that the visitor does not pass.
+    pub(in crate::keeper) fn run(
+        &self,
+        cache: &mut Cache,
+        cursor: &mut u64,
+        mut passes: impl FnMut(Matched<'_>) -> bool,
+    ) -> Result<Progress, StepError> {
+        let began = *cursor;
+        let cost_before = cache.cost;
+        while *cursor <= self.last {
+            let has_moved = *cursor > began.max(self.spans.first);
+            if has_moved && cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
+                return Ok(Progress::More);
+            }
+            let next = match self.plan(cache, *cursor, &mut passes) {
+                Ok(Move::Scan(until)) => self.scan(cache, *cursor, until, &mut passes),
+                Ok(Move::To(seq)) => Ok(Continue(seq)),
+                Err(error) => Err(error),
+            };
+            match next {
+                Ok(Break(seq)) => {
+                    *cursor = seq;
+                    break;
+                }
+                Ok(Continue(seq)) => *cursor = seq.min(self.last + 1),
+                // The cache is emptied only after a step that ends without missing rows.
+                Err(_) if has_moved => return Ok(Progress::More),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Progress::Done(()))
+    }
+
+    fn plan(
+        &self,
+        cache: &mut Cache,
+        from: u64,
+        passes: &mut impl FnMut(Matched<'_>) -> bool,
+    ) -> Result<Move, StepError> {
+        // The index may still have purged entries before the first sequence.
+        if from < self.spans.first {
+            return Ok(Move::To(self.spans.first));
+        }
+        let span = from / SPAN;
+        let needs_all = self.filters.is_empty() && self.from_ns == 0 && !self.counts;
+        if needs_all || span >= self.spans.end {
+            return Ok(Move::Scan(self.last));
+        }
+        let span_last = (span + 1) * SPAN - 1;
+        if !from.is_multiple_of(SPAN) {
+            return Ok(Move::Scan(span_last));
+        }
+
+        let end = self.spans.key(self.spans.end.min(self.last / SPAN + 1));
+        let next = cache.first_before(self.spans.key(span), end)?.unwrap_or(end);
+        if next.a > span {
+            return self.plan_without_summary(cache, span, next.a * SPAN - 1);
+        }
+        let value = cache.value(next, end).ok().flatten();
+        let Some((bytes, summary)) = value.and_then(|value| Some((value.len(), Summary::decode(value)?))) else {
+            return self.plan_without_summary(cache, span, span_last);
+        };
+        let is_early = summary.latest_ns < self.from_ns;
+        let count = if is_early { Some(0) } else { summary.count(self.filters, self.spans.hasher) };
+        let visited = self.filters.len().max(1) * (summary.group_count + bytes / SEARCHED_BYTES_PER_VISIT);
+        cache.visit(1 + visited);
+
+        let is_exact = self.counts && self.spans.is_counted(span) && span_last <= self.last;
+        let is_passed = count.is_some_and(|count| count == 0 || (is_exact && passes(Matched::Span(count))));
+        Ok(if is_passed { Move::To(span_last + 1) } else { Move::Scan(span_last) })
+    }
+
+    /// Plans the move into a span without a sound summary, and writes the summary if possible. No span up to the sequence `until` has one.
+    fn plan_without_summary(&self, cache: &mut Cache, span: u64, until: u64) -> Result<Move, StepError> {
+        let first = cache.entries(self.spans.stream, span * SPAN, until)?.first().map_or(until + 1, |entry| entry.seq);
+        if first / SPAN > span {
+            return Ok(Move::To(first / SPAN * SPAN));
+        }
+        let is_written = self.spans.summarize(cache, span)?;
+        Ok(if is_written { Move::To(span * SPAN) } else { Move::Scan(until) })
+    }
+
+    /// Shows the matches in one block. Returns the sequence at which the walk continues or ends.
+    fn scan(
+        &self,
+        cache: &mut Cache,
+        from: u64,
+        until: u64,
+        passes: &mut impl FnMut(Matched<'_>) -> bool,
+    ) -> Result<ControlFlow<u64, u64>, StepError> {
+        let until = until.min(self.last);
+        let entries = cache.entries(self.spans.stream, from, until)?;
+        let mut next = Continue(entries.last().map_or(until, |entry| entry.seq) + 1);
+        let mut compared = 0;
+        for entry in entries.iter().take_while(|entry| entry.seq <= until) {
+            compared += 1;
+            if entry.ns >= self.from_ns && matches(self.filters, &entry.subject) && !passes(Matched::Message(entry)) {
+                next = Break(entry.seq);
+                break;
+            }
+        }
+        cache.visit(compared * (1 + self.filters.len()));
+        Ok(next)
+    }
+}

@@ -1,0 +1,200 @@
+//! Builds the JSON responses and status messages of the JetStream API.
+
+use bytes::Bytes;
+use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
+use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::mqtt::stored::Notice;
+use glocal_core::name::RawName;
+use glocal_core::sender::{self, SENDER_HEADER};
+use serde_json::{Value, json};
+
+use crate::keeper::{Address, Answer, Keeper, Operation, Target};
+
+/// Part of a list that a client asks for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keeper) struct Page {
+    /// Number of items in the whole list.
+    pub(in crate::keeper) total: usize,
+    pub(in crate::keeper) offset: usize,
+    /// Maximum number of items on the page.
+    pub(in crate::keeper) limit: usize,
+}
+
+impl Answer {
+    pub(in crate::keeper) fn new(target: Target, payload: impl Into<Bytes>) -> Self {
+        Self {
+            target,
+            reply: String::new(),
+            headers: Bytes::new(),
+            payload: payload.into(),
+            is_delivery: false,
+            awaits_interest: false,
+        }
+    }
+
+    pub(in crate::keeper) fn notice(notice: Notice) -> Self {
+        Self::new(Target::Broker(notice), Bytes::new())
+    }
+
+    /// Returns a message without subject of its own.
+    pub(in crate::keeper) fn plain(to: Address, payload: impl Into<Bytes>) -> Self {
+        Self::new(Target::Requester { to, shown: None }, payload)
+    }
+
+    /// Returns the status message of a pull. Header lines may follow the status in `text`.
+    pub(in crate::keeper) fn status(to: Address, text: &str) -> Self {
+        Self { headers: format!("NATS/1.0 {text}\r\n\r\n").into(), is_delivery: true, ..Self::plain(to, Bytes::new()) }
+    }
+
+    /// Returns the status for a message to a consumer that does not exist.
+    pub(in crate::keeper) fn no_responders(to: Address, subject: &str) -> Self {
+        Self::status(to, &format!("503\r\nNats-Subject: {subject}")).unordered()
+    }
+
+    /// Marks a status that belongs to no pull.
+    pub(in crate::keeper) fn unordered(self) -> Self {
+        Self { is_delivery: false, ..self }
+    }
+
+    /// Returns the answer to a request: the object `content` with a type, such as `stream_info_response` for `STREAM.INFO.S`.
+    pub(in crate::keeper) fn typed(to: Address, request: &str, content: Value) -> Self {
+        let tokens: Vec<&str> = request.splitn(4, '.').collect();
+        let kind = match *tokens {
+            ["STREAM", "MSG", action, ..] => format!("stream_msg_{action}"),
+            ["CONSUMER", "DURABLE", ..] => "consumer_create".to_owned(),
+            [object, action, ..] => format!("{object}_{action}"),
+            _ => format!("account_{request}"),
+        };
+        let kind = format!("io.nats.jetstream.api.v1.{}_response", kind.to_lowercase());
+        Self::plain(to, merged(content, json!({ "type": kind })).to_string())
+    }
+}
+
+impl Operation {
+    /// Returns true for a publish or an acknowledgement. Requests, pulls and flow control are repeated by their senders.
+    pub(crate) fn is_counted_if_lost(&self) -> bool {
+        self.is_message() || (self.mqtt.is_none() && !self.subject.starts_with("$JS.API.") && !self.is_flow())
+    }
+
+    /// Returns the refusal, if the operation gets one. That of a publish names the `stream`.
+    pub(crate) fn refusal(&self, error: &ApiError, stream: &str) -> Option<Answer> {
+        if !self.can_be_refused() {
+            return None;
+        }
+        let to = self.reply.clone()?;
+        let Some(request) = self.subject.strip_prefix("$JS.API.") else {
+            return Some(Answer::plain(
+                to,
+                json!({ "error": error_json(error), "stream": stream, "seq": 0 }).to_string(),
+            ));
+        };
+        if !request.starts_with("DIRECT.GET.") {
+            return Some(Answer::typed(to, request, json!({ "error": error_json(error) })));
+        }
+
+        // With "not found", clients would take a missing bucket for a missing key.
+        if error.is(ErrorKind::StreamNotFound) {
+            return Some(Answer::no_responders(to, &self.subject));
+        }
+        // Clients would take the body of this answer for the stored message, so the error is a status.
+        let status = match error.code {
+            400 if error.is(ErrorKind::BadRequest) || error.is(ErrorKind::InvalidJson) => "408 Bad Request",
+            403 => StatusLine::PermissionDenied.line(),
+            412 => StatusLine::ApiLevel.line(),
+            429 => "429 Too Many Requests",
+            404 => "404 Message Not Found",
+            _ => &format!("500 {}", error.description),
+        };
+        Some(Answer::status(to, status).unordered())
+    }
+}
+
+impl Keeper {
+    /// Returns the answer to a refused operation, if it gets one.
+    pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
+        // Without its catalog, the keeper cannot know the stream. The publisher still gets the error.
+        let knows_stream = operation.is_publish() && self.is_open();
+        let stream = if knows_stream { self.confirming_stream(&operation.subject) } else { Some("") };
+        operation.refusal(error, stream.or_else(|| operation.is_of_device().then_some(""))?)
+    }
+
+    /// Returns the name of the stream that stores a subject, if that stream answers publishes.
+    fn confirming_stream(&self, subject: &str) -> Option<&str> {
+        let name = RawName::parse(subject.as_bytes()).ok()?;
+        let stream = self.catalog.look_up(name).stream?;
+        let config = &self.catalog.stream(stream).ok()?.row.config;
+        if config.no_ack { None } else { Some(&config.name) }
+    }
+
+    /// Returns one page of a list. `items` begins at the offset. The page has fewer than `limit` items if they are large.
+    pub(in crate::keeper) fn page(&self, key: &str, page: Page, items: impl Iterator<Item = Value>) -> Value {
+        let Page { total, offset, limit } = page;
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        for item in items.take(limit) {
+            bytes += item.to_string().len() + 1;
+            // The first item is always taken, so that a client makes progress.
+            if bytes > self.page_bytes() && !taken.is_empty() {
+                break;
+            }
+            taken.push(item);
+        }
+
+        // A client that adds the limit to its offset must not skip items.
+        let has_more = offset.saturating_add(taken.len()) < total;
+        let limit = if has_more { taken.len() } else { limit };
+        json!({ "total": total, "offset": offset.min(total), "limit": limit, key: taken })
+    }
+
+    /// Returns the room for the items of one page.
+    pub(in crate::keeper) fn page_bytes(&self) -> usize {
+        (self.quota.payload_bytes as usize / 2).min(256 * 1024)
+    }
+}
+
+/// Returns an error as answers have it. Clients fail on any further key.
+pub(in crate::keeper) fn error_json(ApiError { code, err_code, description }: &ApiError) -> Value {
+    json!({ "code": code, "err_code": err_code, "description": description })
+}
+
+/// Adds the keys of the object `more` to an object, except those with the value null.
+pub(in crate::keeper) fn merged(mut object: Value, more: Value) -> Value {
+    if let (Value::Object(object), Value::Object(more)) = (&mut object, more) {
+        object.extend(more.into_iter().filter(|(_, value)| !value.is_null()));
+    }
+    object
+}
+
+/// Returns a header block with `facts` in front. Old headers are left out if a fact has their name, if they begin with a text in
+/// `dropped`, or if the block would be too large.
+pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) -> Bytes {
+    const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
+    let mut out = FIRST_LINE.to_vec();
+    for (name, value) in facts {
+        out.extend_from_slice(format!("{name}: {value}\r\n").as_bytes());
+    }
+
+    let facts_end = out.len();
+    for line in block.split_inclusive(|byte| *byte == b'\n').skip(1) {
+        let Some(name) = line.iter().position(|byte| *byte == b':').and_then(|end| line.get(..end)) else { continue };
+        let is_replaced = facts.iter().any(|(fact, _)| name == fact.as_bytes());
+        let is_dropped = || dropped.iter().any(|start| name.starts_with(start.as_bytes()));
+        if line.ends_with(b"\n") && !is_replaced && !is_dropped() {
+            out.extend_from_slice(line);
+        }
+    }
+
+    if out.len() + 2 > HEADERS_BYTES_MAX {
+        out.truncate(facts_end);
+        // Otherwise a publisher could hide behind large headers.
+        let line = sender::read(block).map(|name| format!("{SENDER_HEADER}: {name}\r\n")).unwrap_or_default();
+        if facts_end + line.len() + 2 <= HEADERS_BYTES_MAX {
+            out.extend_from_slice(line.as_bytes());
+        }
+    }
+    if out == FIRST_LINE {
+        return Bytes::new();
+    }
+    out.extend_from_slice(b"\r\n");
+    out.into()
+}

@@ -1,0 +1,224 @@
+//! Handles the `MIGRATE` requests, with which an administrator imports streams from a nats-server with their sequences and times.
+//!
+//! Such a stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and none of its rules deletes
+//! anything, because all deletions come from the other server. An open stream never closes again, so nobody can choose the
+//! sequence or the time of a message that stands beside published ones.
+//!
+//! | request | effect |
+//! | --- | --- |
+//! | `CHECK` | none; it lists the settings that would be refused or changed |
+//! | `BEGIN` | creates the closed stream, or gives it a new configuration. It deletes the consumers of an earlier attempt |
+//! | `STORE`, `HOLD` | see [`crate::protocol::MigrationBatch`] |
+//! | `CONSUMER` | creates a consumer at a given place |
+//! | `OPEN` | opens the stream |
+
+mod batches;
+mod check;
+
+use bytes::Bytes;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::{FIRST_SEQUENCE_MAX, MIGRATION_ORIGIN_BYTES_MAX};
+use glocal_core::name::RawFilter;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+pub(in crate::keeper) use self::batches::Unpacking;
+use super::advisory::Action;
+use super::answers::merged;
+use super::streams::read_config;
+use crate::clock;
+use crate::config::{Retention, StreamConfig, limit, read_json};
+use crate::keeper::publishing::mapping::mapping_agent;
+use crate::keeper::reading::search::check_filters;
+use crate::keeper::state::catalog::config_bytes;
+use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::rows::{Migration, StreamRow};
+
+/// Body of all requests but `STORE` and `HOLD`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Request {
+    /// Text that tells the stream on the other server from an earlier one with its name.
+    origin: String,
+    config: Map<String, Value>,
+    consumer: Option<Map<String, Value>>,
+    /// First message that the consumer gets: the next one from this sequence and this time on.
+    start_seq: u64,
+    start_time: Option<String>,
+    /// Last sequence of the stream, with its time. That message may be deleted.
+    last_seq: u64,
+    last_time: Option<String>,
+}
+
+impl Keeper {
+    /// Returns the content of the answer to `MIGRATE.<action>.<name>`.
+    pub(in crate::keeper) fn migrate(
+        &mut self,
+        action: &str,
+        name: &str,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        if !operation.rights.is_administrator() {
+            let reason = "only an administrator of the tenant may migrate streams";
+            return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
+        }
+        let request = || read_json::<Request>(&operation.payload);
+        let closed = self.catalog.closed_id(name);
+        let stream = match action {
+            "CHECK" => return self.check_migration(name, &request()?),
+            "BEGIN" => done!(self.begin_migration(name, &request()?, operation)?),
+            "HOLD" => return Ok(Progress::Done(self.hold_payload(closed?, operation)?)),
+            "STORE" => return self.unpack(closed?, operation),
+            "CONSUMER" => return self.place_consumer(closed?, &request()?, operation),
+            "OPEN" => done!(self.open_migrated(closed?, &request()?)?),
+            _ => return Err(ApiError::bad_request().into()),
+        };
+        let migration = json!({ "migration": self.catalog.stream(stream)?.row.migration });
+        Ok(Progress::Done(merged(self.stream_info(stream, Value::Null)?, migration)))
+    }
+
+    /// Returns the stream that earlier requests have made for this origin, closed or open.
+    fn migrated(&self, name: &str, origin: &str) -> Result<Option<StreamId>, ApiError> {
+        let Some(stream) = self.catalog.any_id(name) else { return Ok(None) };
+        let reason = match &self.catalog.stream(stream)?.row.migration {
+            Some(migration) if migration.origin == origin => return Ok(Some(stream)),
+            Some(_) => "the stream with this name was migrated from another stream",
+            None => "the tenant has a stream with this name",
+        };
+        Err(ApiError::new(ErrorKind::StreamExists, format!("{reason}: delete it with 'glocal stream delete'")))
+    }
+
+    fn begin_migration(
+        &mut self,
+        name: &str,
+        request: &Request,
+        operation: &Operation,
+    ) -> Result<Progress<StreamId>, StepError> {
+        if request.origin.len() > MIGRATION_ORIGIN_BYTES_MAX {
+            return Err(ApiError::bad_request().into());
+        }
+        let known = self.migrated(name, &request.origin)?;
+        if let Some(stream) = known
+            && !self.catalog.stream(stream)?.row.is_closed()
+        {
+            return Ok(Progress::Done(stream));
+        }
+        let (config, filters) = read_migrated(name, &request.config)?;
+        done!(self.check_claim(name, config.subjects_in(&filters), &*operation.rights)?);
+        check_filters(&*operation.rights, &filters)?;
+        let mapped_by = mapping_agent(&config, &filters, None, &*operation.rights)?;
+        let Some(stream) = known else {
+            done!(self.check_new_stream(&config, &filters, &*operation.rights)?);
+            let migration = Migration { origin: request.origin.clone(), opened_at: None, served_ns: 0 };
+            let row =
+                StreamRow { migration: Some(Box::new(migration)), mapped_by, ..StreamRow::new(config, self.clock.ns) };
+            return Ok(Progress::Done(self.put_new_stream(row, filters)?));
+        };
+
+        // An earlier attempt may have created consumers, and stopped before `OPEN`. Their positions are out of date.
+        let consumer = self.catalog.consumers_of(stream).next().map(|consumer| consumer.id);
+        if let Some(consumer) = consumer {
+            self.delete_consumer(consumer)?;
+            return Ok(Progress::More);
+        }
+        self.reconfigure_closed(stream, config, filters, mapped_by)?;
+        Ok(Progress::Done(stream))
+    }
+
+    /// Follows an update on the other server.
+    fn reconfigure_closed(
+        &mut self,
+        id: StreamId,
+        config: StreamConfig,
+        filters: Vec<RawFilter>,
+        mapped_by: Option<Box<str>>,
+    ) -> Result<(), ApiError> {
+        let was = &self.catalog.stream(id)?.row.config;
+        if *was == config {
+            return Ok(());
+        }
+        was.check_update(&config)?;
+        self.check_replicas(&config, was.replicas())?;
+        self.check_max_bytes(&config, limit(was.max_bytes))?;
+        self.check_config(&config, config_bytes(was))?;
+        let mut stream = self.catalog.remove_stream(id)?;
+        stream.row.config = config;
+        stream.row.mapped_by = mapped_by;
+        stream.filters = filters.into();
+        self.put_stream(id, stream);
+        Ok(())
+    }
+
+    fn place_consumer(
+        &mut self,
+        stream: StreamId,
+        request: &Request,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let settings = request.consumer.as_ref().ok_or_else(ApiError::bad_request)?;
+        let config = self.read_consumer_config(stream, settings, &[])?;
+        if self.catalog.consumers_of(stream).any(|other| other.row.config.name == config.name) {
+            return Err(ApiError::consumer_exists().into());
+        }
+        let filters = config.filters()?;
+        self.check_reach(stream, &config, &filters, operation)?;
+
+        let state = self.state(stream)?;
+        let mut first = request.start_seq.clamp(state.first, 2 * FIRST_SEQUENCE_MAX.max(state.first));
+        if let Some(ns) = time_of(request.start_time.as_deref())? {
+            self.job().turn_to(Owner::Stream(stream));
+            first = first.max(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(state.last + 1));
+        }
+        let id = done!(self.add_consumer(stream, config, filters, Some(first))?);
+        self.adopt_letters(id, &*operation.rights, true)?;
+        Ok(Progress::Done(self.consumer_info(id)?))
+    }
+
+    fn open_migrated(&mut self, id: StreamId, request: &Request) -> Result<Progress<StreamId>, StepError> {
+        let stream = self.catalog.stream(id)?;
+        let (config, filters, state) = (stream.row.config.clone(), stream.filters.clone(), stream.state);
+        if !(state.last..=FIRST_SEQUENCE_MAX).contains(&request.last_seq) {
+            let reason = format!("last_seq must be from {} to {FIRST_SEQUENCE_MAX}", state.last);
+            return Err(ApiError::new(ErrorKind::BadRequest, reason).into());
+        }
+        let last_ns = time_of(request.last_time.as_deref())?.unwrap_or(state.last_ns);
+        // A closed stream reserves no subjects.
+        done!(self.check_subjects(Some(id), &config, &filters)?);
+
+        self.skip_to(id, request.last_seq, last_ns)?;
+        let mut stream = self.catalog.remove_stream(id)?;
+        if let Some(migration) = &mut stream.row.migration {
+            migration.opened_at = Some(request.last_seq);
+            migration.served_ns = last_ns.min(self.clock.ns);
+        }
+        self.put_stream(id, stream);
+        if config.retention == Retention::Interest {
+            self.check_from(id, state.first)?;
+        } else {
+            // The retention may have changed on the other server, and only the last one counts.
+            self.state_mut(id)?.unchecked = 0;
+        }
+        for consumer in self.catalog.consumers_of(id).map(|consumer| consumer.id).collect::<Vec<_>>() {
+            self.open_push(consumer);
+        }
+        self.held_payload = Bytes::new();
+        self.advise_stream(id, Action::Created)?;
+        Ok(Progress::Done(id))
+    }
+}
+
+/// Reads the configuration of a stream that comes from another server.
+fn read_migrated(name: &str, settings: &Map<String, Value>) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+    let (config, filters) = read_config(name, Value::Object(settings.clone()).to_string().as_bytes())?;
+    // The position of a copy is not among its messages, so it would copy them again.
+    if config.is_copy() {
+        let reason =
+            "a mirror or a stream with sources cannot be migrated: leave it out, and create it after its origins";
+        return Err(ApiError::stream_config(reason));
+    }
+    Ok((config, filters))
+}
+
+fn time_of(text: Option<&str>) -> Result<Option<u64>, ApiError> {
+    text.map(|text| clock::parse(text).ok_or_else(ApiError::bad_request)).transpose()
+}

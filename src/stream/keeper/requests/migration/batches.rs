@@ -1,0 +1,145 @@
+//! Handles `MIGRATE.STORE`, which applies a batch from a nats-server to a stream that is being migrated. Each step applies one
+//! message or deletion.
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::limits::FIRST_SEQUENCE_MAX;
+use serde_json::{Value, json};
+
+use crate::keeper::bounds::expiry::Ttl;
+use crate::keeper::bounds::ledger::AccountId;
+use crate::keeper::gate::name_of;
+use crate::keeper::publishing::directives::{Directives, Header};
+use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::key::Kind;
+use crate::protocol::{Message, MigrationBatch};
+use crate::rows::{Entry, Stored};
+
+/// Progress in a batch.
+#[derive(Debug)]
+pub(in crate::keeper) struct Unpacking {
+    stream: StreamId,
+    batch: MigrationBatch,
+    /// Number of ranges that are done.
+    ranges: usize,
+    /// Number of messages that are done.
+    messages: usize,
+}
+
+impl Keeper {
+    /// Keeps the payload of the next batch's first message.
+    pub(super) fn hold_payload(&mut self, stream: StreamId, operation: &Operation) -> Result<Value, ApiError> {
+        self.held_payload = operation.payload.clone();
+        self.progress_of(stream)
+    }
+
+    pub(super) fn unpack(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress<Value>, StepError> {
+        let mut unpacking = match self.job().unpacking.take() {
+            Some(unpacking) if unpacking.stream == stream => unpacking,
+            // The stream was deleted and begun again while this request was aside.
+            Some(_) => return Err(ApiError::stream_not_found().into()),
+            None => Box::new(Unpacking {
+                stream,
+                batch: self.read_migration_batch(stream, operation)?,
+                ranges: 0,
+                messages: 0,
+            }),
+        };
+        let result = self.unpack_next(&mut unpacking, &*operation.rights);
+        let job = self.job();
+        // A later batch must not overtake the messages of this one.
+        job.may_step_aside = unpacking.batch.messages.is_empty();
+        job.unpacking = Some(unpacking);
+        done!(result?);
+        Ok(Progress::Done(self.progress_of(stream)?))
+    }
+
+    /// Returns an answer in the form of that to a publish.
+    fn progress_of(&self, stream: StreamId) -> Result<Value, ApiError> {
+        let stream = self.catalog.stream(stream)?;
+        Ok(json!({ "stream": stream.row.config.name, "seq": stream.state.last }))
+    }
+
+    fn read_migration_batch(&mut self, stream: StreamId, operation: &Operation) -> Result<MigrationBatch, ApiError> {
+        self.cache.cost += operation.payload.len() as u64;
+        let mut batch = MigrationBatch::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        let last = self.state(stream)?.last;
+        if last < batch.after {
+            return Err(ApiError::wrong_last_sequence(last));
+        }
+        if batch.held != 0 {
+            let payload = std::mem::take(&mut self.held_payload);
+            self.cache.cost += payload.len() as u64;
+            // A restart has lost the payload, or another migration has replaced it.
+            if MigrationBatch::checksum(&payload) != batch.held {
+                return Err(ApiError::unavailable());
+            }
+            batch.messages.first_mut().ok_or_else(ApiError::bad_request)?.payload = payload;
+        }
+        Ok(batch)
+    }
+
+    fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Rights) -> Result<Progress, StepError> {
+        let stream = unpacking.stream;
+        if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {
+            done!(self.delete_range(stream, range)?);
+            unpacking.ranges += 1;
+            return Ok(Progress::More);
+        }
+        let Some(message) = unpacking.batch.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
+        if message.seq > self.state(stream)?.last {
+            self.store_migrated(stream, message, rights).map_err(|error| naming(message, error))?;
+        }
+        unpacking.messages += 1;
+        Ok(Progress::More)
+    }
+
+    /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up, and the
+    /// limits of the stream.
+    fn store_migrated(&mut self, stream: StreamId, message: &Message, rights: &dyn Rights) -> Result<(), StepError> {
+        if message.seq > FIRST_SEQUENCE_MAX {
+            return Err(ApiError::new(ErrorKind::BadRequest, "its sequence is too large").into());
+        }
+        let config = &self.catalog.stream(stream)?.row.config;
+        let directives = Directives::parse(&message.headers);
+        let is_schedule = config.allow_msg_schedules && directives.raw(Header::Schedule).is_some();
+        let ttl = Ttl::of_copy(&directives, config).filter(|_| !is_schedule);
+        // The time 0 stands for no message.
+        let ns = message.ns.max(1);
+        let due_ns = if is_schedule { self.resumed_schedule(stream, &directives, ns)? } else { 0 };
+
+        let Message { subject, headers, payload, .. } = message.clone();
+        let target = directives.text(Header::ScheduleTarget).filter(|_| is_schedule);
+        let admission = Self::admit_migrated(stream, Stored { subject, ns, headers, payload }, target, rights)?;
+        self.check_quota(admission.message())?;
+        let id = self.recent_id(stream, &directives, ns)?;
+
+        self.leave_hole(stream, message.seq)?;
+        self.append_expiring(&admission, Entry { due_ns, ..Entry::default() }, ttl)?;
+        if is_schedule {
+            self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(rights));
+        }
+        if let Some(id) = id {
+            self.remember_id(stream, id, message.seq, ns, AccountId::NOBODY);
+        }
+        Ok(())
+    }
+
+    fn check_quota(&self, message: &Stored) -> Result<(), ApiError> {
+        if message.headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
+            Err(ApiError::message_too_large())
+        } else if self.catalog.tenant.bytes + message.size() > self.quota.bytes {
+            let reason = format!("the tenant's quota of {} bytes is used up", self.quota.bytes);
+            Err(ApiError::new(ErrorKind::ResourceLimits, reason))
+        } else if self.is_full {
+            Err(ApiError::no_storage())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Adds the sequence of a message to its refusal.
+fn naming(message: &Message, error: StepError) -> StepError {
+    let StepError::Refused(error) = error else { return error };
+    ApiError { description: format!("{} (message {})", error.description, message.seq), ..error }.into()
+}

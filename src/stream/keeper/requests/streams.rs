@@ -1,0 +1,449 @@
+//! Handles the JetStream API requests that create, update, inspect, list and delete streams.
+
+use std::collections::BTreeMap;
+use std::num::NonZero;
+use std::sync::Arc;
+
+use glocal_core::home::subject_overlaps;
+use glocal_core::jetstream::{AT_SITES_KEY, ApiError, ErrorKind};
+use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
+use glocal_core::name::RawFilter;
+use serde_json::{Map, Value, json};
+
+use super::advisory::Action;
+use super::answers::{Page, merged};
+use super::api::Query;
+use super::patch::{patch_in, patched_stream};
+use crate::clock::text_of;
+use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_metadata, unknown_settings};
+use crate::keeper::gate::check_direct_mirror;
+use crate::keeper::publishing::mapping::mapping_agent;
+use crate::keeper::reading::search::{Search, check_filters, check_subject, optional_filter};
+use crate::keeper::retained::check_configurable;
+use crate::keeper::state::catalog::{Stream, config_bytes};
+use crate::keeper::{Keeper, Operation, Owner, Progress, RemovalKind, Rights, StepError, StreamId, done};
+use crate::key::Kind;
+use crate::rows::{Entry, StateRow, StreamRow};
+
+/// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
+const COUNTED_MESSAGES: u64 = 16_384;
+
+/// Number of closed streams that a list names.
+const CLOSED_NAMES_LISTED: usize = 64;
+
+/// Number of messages of each subject.
+type SubjectCounts = BTreeMap<Arc<str>, u64>;
+
+impl Keeper {
+    pub(in crate::keeper) fn create_stream(
+        &mut self,
+        name: &str,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let (config, filters) = read_config(name, &operation.payload)?;
+        let stream_id = match self.catalog.stream_id(name) {
+            // Clients create their streams at every start.
+            Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == config => stream_id,
+            Ok(_) => return Err(ApiError::stream_exists().into()),
+            Err(error) if error.is(ErrorKind::StreamClosed) => return Err(error.into()),
+            Err(_) => {
+                done!(self.check_claim(name, config.subjects_in(&filters), &*operation.rights)?);
+                done!(self.add_stream(config, filters, &*operation.rights)?)
+            }
+        };
+        Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
+    }
+
+    pub(in crate::keeper) fn add_stream(
+        &mut self,
+        config: StreamConfig,
+        filters: Vec<RawFilter>,
+        rights: &dyn Rights,
+    ) -> Result<Progress<StreamId>, StepError> {
+        if config.sealed {
+            return Err(ApiError::stream_config("stream configuration for create can not be sealed").into());
+        }
+        done!(self.check_new_stream(&config, &filters, rights)?);
+        let mapped_by = mapping_agent(&config, &filters, None, rights)?;
+        let stream_id =
+            self.put_new_stream(StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) }, filters)?;
+        self.plan_sources(stream_id, Some(rights))?;
+        self.define(stream_id, None, rights)?;
+        self.advise_stream(stream_id, Action::Created)?;
+        Ok(Progress::Done(stream_id))
+    }
+
+    pub(in crate::keeper) fn check_new_stream(
+        &mut self,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<Progress, StepError> {
+        if self.catalog.stream_count() >= self.quota.streams as usize {
+            return Err(ApiError::too_many_streams().into());
+        }
+        self.check_mark(config, None)?;
+        self.check_replicas(config, 1)?;
+        self.check_max_bytes(config, None)?;
+        done!(self.check_subjects(None, config, filters)?);
+        self.check_config(config, 0)?;
+        self.check_origins(config, None, rights)?;
+        check_direct_mirror(config, rights)?;
+        Ok(Progress::Done(()))
+    }
+
+    pub(in crate::keeper) fn put_new_stream(
+        &mut self,
+        row: StreamRow,
+        filters: Vec<RawFilter>,
+    ) -> Result<StreamId, ApiError> {
+        let stream_id = StreamId(self.catalog.next_number()?);
+        let first = row.config.first_seq.max(1);
+        let state = StateRow { first, last: first - 1, ..StateRow::default() };
+        self.put_stream(stream_id, Stream::new(row, filters.into(), state));
+        Ok(stream_id)
+    }
+
+    /// Returns the answer to a request with a configuration.
+    fn configured(&self, stream_id: StreamId, operation: &Operation) -> Result<Value, ApiError> {
+        let settings = read_json(&operation.payload)?;
+        let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
+        let info = name_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
+        let info = name_ignored(info, unknown_settings::<StreamConfig>(&settings));
+        Ok(name_ignored(info, unknown_metadata(&settings, &[glocal_core::sender::SENDER_KEY, AT_SITES_KEY])))
+    }
+
+    /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its number.
+    pub(in crate::keeper) fn check_replicas(&self, config: &StreamConfig, before: u32) -> Result<(), ApiError> {
+        let allows_more = self.quota.is_replicated || self.quota.ignores_replicas;
+        if config.replicas() > before.max(1) && !allows_more { Err(ApiError::replicas()) } else { Ok(()) }
+    }
+
+    /// Returns the names of the settings that have no effect in this store.
+    pub(in crate::keeper) fn ignored_by(&self, config: &StreamConfig) -> impl Iterator<Item = &'static str> {
+        let has_one_copy = config.replicas() > 1 && !self.quota.is_replicated;
+        config.ignored().chain(has_one_copy.then_some("num_replicas"))
+    }
+
+    /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of deleting old ones.
+    pub(in crate::keeper) fn check_max_bytes(
+        &self,
+        config: &StreamConfig,
+        old_bytes: Option<u64>,
+    ) -> Result<(), ApiError> {
+        let allowed_bytes = self.quota.bytes.max(old_bytes.unwrap_or(0));
+        if limit(config.max_bytes).is_some_and(|max| max > allowed_bytes) {
+            return Err(ApiError::above_quota(self.quota.bytes));
+        }
+        Ok(())
+    }
+
+    pub(in crate::keeper) fn update_stream(
+        &mut self,
+        name: &str,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let (config, filters) = self.read_update(name, operation)?;
+        let stream_id = self.catalog.stream_id(name)?;
+        // Another update may follow while this one waits aside, and must not be undone.
+        let is_applied = self.job().may_step_aside;
+        let old = self.catalog.stream(stream_id)?;
+        let was = &old.row.config;
+        if is_applied || *was == config {
+            if !is_applied {
+                self.plan_sources(stream_id, Some(&*operation.rights))?;
+                self.adopt_refused(stream_id, &*operation.rights)?;
+                self.adopt_mappings(stream_id, &*operation.rights)?;
+                self.check_mark(&config, Some(stream_id))?;
+                self.define(stream_id, Some(&config), &*operation.rights)?;
+            }
+            self.job().may_step_aside = true;
+            done!(self.settle(stream_id)?);
+            return Ok(Progress::Done(self.configured(stream_id, operation)?));
+        }
+
+        was.check_update(&config)?;
+        self.check_mark(&config, Some(stream_id))?;
+        if !was.mirror_direct {
+            check_direct_mirror(&config, &*operation.rights)?;
+        }
+        self.check_replicas(&config, was.replicas())?;
+        self.check_max_bytes(&config, limit(was.max_bytes))?;
+        if was.consumer_limits() != config.consumer_limits() {
+            for consumer in self.catalog.consumers_of(stream_id) {
+                self.cache.visit(1);
+                consumer.row.config.check_limits(&config).map_err(|error| {
+                    ApiError::stream_config(format!("consumer '{}': {}", consumer.row.config.name, error.description))
+                })?;
+            }
+        }
+        self.check_config(&config, config_bytes(was))?;
+        // These two rules can delete any message, not only the oldest ones.
+        let must_check = was.retention != config.retention || was.max_msgs_per_subject != config.max_msgs_per_subject;
+        if *old.filters != *filters || was.subjects != config.subjects {
+            // The subjects decide which agents may manage the stream's consumers.
+            check_filters(&*operation.rights, &old.filters)?;
+            check_filters(&*operation.rights, &filters)?;
+            let is_new = |subject: &&RawFilter| !old.subjects().iter().any(|known| known.covers(subject));
+            let added: Vec<_> = config.subjects_in(&filters).iter().filter(is_new).cloned().collect();
+            done!(self.check_claim(name, &added, &*operation.rights)?);
+            done!(self.check_subjects(Some(stream_id), &config, &filters)?);
+        }
+        self.check_origins(&config, Some(stream_id), &*operation.rights)?;
+        let mapped_by =
+            mapping_agent(&config, &filters, Some(&self.catalog.stream(stream_id)?.row), &*operation.rights)?;
+
+        let mut stream = self.catalog.remove_stream(stream_id)?;
+        let was = std::mem::replace(&mut stream.row.config, config);
+        stream.row.mapped_by = mapped_by;
+        stream.filters = filters.into();
+        let first = stream.state.first;
+        self.put_stream(stream_id, stream);
+        self.plan_sources(stream_id, Some(&*operation.rights))?;
+        self.define(stream_id, Some(&was), &*operation.rights)?;
+        if must_check {
+            self.check_from(stream_id, first)?;
+        }
+        self.advise_stream(stream_id, Action::Updated)?;
+        // The next steps find the new configuration, apply its limits, and answer.
+        Ok(Progress::More)
+    }
+
+    /// Lets an update without changes take over the mappings of an agent that has lost its rights.
+    fn adopt_mappings(&mut self, id: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
+        let stream = self.catalog.stream_mut(id)?;
+        let mapped_by = mapping_agent(&stream.row.config, &stream.filters, Some(&stream.row), rights)?;
+        if mapped_by != stream.row.mapped_by {
+            stream.row.mapped_by = mapped_by;
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+        Ok(())
+    }
+
+    /// Returns the configuration that an update asks for.
+    fn read_update(&mut self, name: &str, operation: &Operation) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+        let Some(patch) = patch_in(operation)? else { return read_config(name, &operation.payload) };
+        let old = &self.catalog.stream(self.catalog.stream_id(name)?)?.row.config;
+        let body = patched_stream(old, &patch);
+        self.cache.cost += body.len() as u64;
+        read_config(name, &body)
+    }
+
+    /// Checks that the subjects of a stream overlap those of no other stream. `own` is `None` for a new stream.
+    pub(in crate::keeper) fn check_subjects(
+        &mut self,
+        own: Option<StreamId>,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+    ) -> Result<Progress, StepError> {
+        let filters = config.subjects_in(filters);
+        let others = self.catalog.filters.iter().filter(|stored| Some(stored.stream) != own);
+        let others: Vec<_> = others.map(|stored| &stored.filter).collect();
+        // Each step has parsed the configuration again, and has compared its subjects with each other.
+        self.cache.visit(filters.len() * filters.len());
+        let max = (self.quota.streams as usize * FILTERS_PER_STREAM).max(CONFIG_FILTERS_MAX);
+        if others.len() + filters.len() > max {
+            return Err(ApiError::stream_config(format!("all streams together have at most {max} subjects")).into());
+        }
+        let job = self.job.get_or_insert_default();
+        // Another stream may have got subjects while this request was aside. Then the comparison begins again.
+        if job.stream_changes != self.catalog.stream_changes {
+            job.stream_changes = self.catalog.stream_changes;
+            job.done = 0;
+        }
+        if done!(job.overlap(filters, &others, &mut self.cache)) {
+            return Err(ApiError::subjects_overlap().into());
+        }
+        Ok(Progress::Done(()))
+    }
+
+    pub(in crate::keeper) fn put_stream(&mut self, stream_id: StreamId, stream: Stream) {
+        self.catalog.insert_stream(stream_id, stream);
+        self.cache.touch(stream_id.key(Kind::Stream, 0, 0));
+        self.cache.touch(stream_id.key(Kind::State, 0, 0));
+        self.agenda.unsettle(stream_id, 0);
+        self.output.filters_changed = true;
+    }
+
+    /// Deletes a stream. Its consumers go first, a few in each step.
+    pub(in crate::keeper) fn delete_stream(
+        &mut self,
+        name: &str,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let stream_id = self.catalog.any_id(name).ok_or_else(ApiError::stream_not_found)?;
+        let cost_before = self.cache.cost;
+        let first_consumer = |keeper: &Self| keeper.catalog.consumers_of(stream_id).next().map(|consumer| consumer.id);
+        while let Some(id) = first_consumer(self) {
+            if self.cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
+                return Ok(Progress::More);
+            }
+            self.delete_consumer(id)?;
+        }
+        let messages = self.catalog.stream(stream_id)?.state.messages;
+        self.discard_stream(stream_id)?;
+        self.advise_stream(stream_id, Action::Deleted)?;
+        self.note_removal(name, RemovalKind::Deletion { messages }, &*operation.rights);
+        Ok(Progress::Done(json!({ "success": true })))
+    }
+
+    /// Deletes a stream with its consumers and sources.
+    pub(in crate::keeper) fn discard_stream(&mut self, stream_id: StreamId) -> Result<(), StepError> {
+        let consumers: Vec<_> = self.catalog.consumers_of(stream_id).map(|consumer| consumer.id).collect();
+        for id in consumers {
+            self.delete_consumer(id)?;
+        }
+        self.remove_all(stream_id)?;
+
+        // The stream stays under its number until `maintain_stream` has deleted all its rows.
+        let mut stream = self.catalog.remove_stream(stream_id)?;
+        stream.row.is_deleted = true;
+        self.put_stream(stream_id, stream);
+        self.plan_offers(stream_id);
+        Ok(self.plan_sources(stream_id, None)?)
+    }
+
+    pub(in crate::keeper) fn describe_stream(
+        &mut self,
+        name: &str,
+        query: &Query,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let stream_id = self.catalog.stream_id(name)?;
+        let filters = optional_filter(&query.subjects_filter)?;
+        if !filters.is_empty() {
+            self.check_search(stream_id, &filters, &*operation.rights)?;
+        }
+        let state = self.state(stream_id)?;
+        let room = self.page_bytes();
+        let job = self.job();
+        job.may_step_aside = true;
+        // Each step must make the same searches, so this is decided once, however the stream grows.
+        if job.turn_to(Owner::Stream(stream_id)) {
+            job.counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
+        }
+        let is_counted = job.counts_subjects;
+        let deleted = if query.deleted_details { done!(self.deleted(stream_id)?) } else { Vec::new() };
+        let count = if is_counted { done!(self.count_subjects(stream_id, &[])?).map_or(0, BTreeMap::len) } else { 0 };
+
+        let mut subjects = Map::new();
+        let mut page = json!({ "total": 0, "offset": 0, "limit": 0 });
+        if !filters.is_empty() {
+            let all = done!(self.count_subjects(stream_id, &filters)?).ok_or_else(ApiError::too_many_subjects)?;
+            // nats.js computes its offsets from the first page, so all pages have the same length.
+            let largest_bytes = all.keys().map(|subject| item_bytes(subject)).max().unwrap_or(1);
+            let length = (room / largest_bytes).max(1);
+            for (subject, messages) in all.iter().skip(query.offset).take(length) {
+                check_subject(&*operation.rights, subject)?;
+                subjects.insert(subject.to_string(), (*messages).into());
+            }
+            let total = all.len();
+            page = json!({ "total": total, "offset": query.offset.min(total), "limit": length.min(total) });
+            self.cache.visit(total);
+        }
+
+        // A mirror never has two messages under one sequence, and its times are not those of this store.
+        let tells_resumptions = query.glocal_resumed && self.catalog.stream(stream_id)?.row.config.mirror.is_none();
+        let more = json!({
+            "num_subjects": Some(count).filter(|count| *count > 0),
+            "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
+            "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
+            "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
+        });
+        Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
+    }
+
+    /// Returns the number of messages of each matching subject, or `None` if there are too many subjects.
+    fn count_subjects(
+        &mut self,
+        stream: StreamId,
+        filters: &[RawFilter],
+    ) -> Result<Progress<Option<&SubjectCounts>>, StepError> {
+        let fits = |search: &Search| search.subjects_bytes <= SUBJECT_LIST_BYTES_MAX as u64;
+        let count = |search: &mut Search, entry: &Entry| {
+            let messages = search.subjects.entry(Arc::clone(&entry.subject)).or_default();
+            if *messages == 0 {
+                search.subjects_bytes += entry.subject.len() as u64 + 64;
+            }
+            *messages += 1;
+            fits(search)
+        };
+        let search = done!(self.search(stream, 0, filters, count)?);
+        Ok(Progress::Done(fits(search).then_some(&search.subjects)))
+    }
+
+    /// Returns the first deleted sequences after the first message.
+    fn deleted(&mut self, stream: StreamId) -> Result<Progress<Vec<u64>>, StepError> {
+        let room = self.page_bytes() / 64;
+        // `found` is the sequence after the last message so far, where the next gap begins.
+        let note_gap = |search: &mut Search, entry: &Entry| {
+            let gap = search.found.unwrap_or(entry.seq)..entry.seq;
+            search.found = Some(entry.seq + 1);
+            search.sequences.extend(gap.take(room));
+            search.sequences.len() < room
+        };
+        let search = done!(self.search(stream, 0, &[], note_gap)?);
+        let last_gap = search.found.unwrap_or(search.last + 1)..=search.last;
+        Ok(Progress::Done(search.sequences.iter().copied().chain(last_gap).take(room).collect()))
+    }
+
+    pub(in crate::keeper) fn list_streams(&mut self, names_only: bool, query: &Query) -> Result<Value, StepError> {
+        let wanted = optional_filter(&query.subject)?;
+        let fits = |stream: &Stream| {
+            wanted.iter().all(|wanted| stream.subjects().iter().any(|one| subject_overlaps(one, wanted)))
+        };
+        let present = || self.catalog.streams.iter().filter(|(_, one)| !one.row.is_deleted && !one.row.is_closed());
+        // Clients look for an object store by its subjects, and a mirror has none.
+        let is_stored = present().any(|(_, stream)| fits(stream));
+        let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));
+        let streams = present().filter(|(_, stream)| fits(stream) || is_mirrored(stream));
+        let mut streams: Vec<_> = streams.map(|(stream_id, stream)| (&stream.row.config.name, *stream_id)).collect();
+        streams.sort_unstable();
+        self.cache.visit(4 * self.catalog.filters.len() + self.catalog.consumers.len());
+        let items = streams.iter().skip(query.offset).filter_map(|(name, stream_id)| {
+            if names_only { Some(json!(name)) } else { self.stream_info(*stream_id, Value::Null).ok() }
+        });
+        let page = Page { total: streams.len(), offset: query.offset, limit: if names_only { 1024 } else { 256 } };
+        // nats-server names the streams that are offline under this key.
+        let closed = self.catalog.streams.values().filter(|one| one.row.is_closed() && !names_only);
+        let closed: Vec<_> = closed.map(|one| &one.row.config.name).take(CLOSED_NAMES_LISTED).collect();
+        Ok(merged(
+            self.page("streams", page, items),
+            json!({ "missing": Some(closed).filter(|names| !names.is_empty()) }),
+        ))
+    }
+
+    /// Returns the information about a stream. `more` has further keys of its state.
+    pub(in crate::keeper) fn stream_info(&self, stream_id: StreamId, more: Value) -> Result<Value, ApiError> {
+        let Stream { row, state, .. } = self.catalog.stream(stream_id)?;
+        let always = json!({
+            "messages": state.messages,
+            "bytes": state.bytes,
+            "first_seq": if state.last == 0 { 0 } else { state.first },
+            "first_ts": text_of(state.first_ns),
+            "last_seq": state.last,
+            "last_ts": text_of(state.last_ns),
+            "consumer_count": self.catalog.consumers_of(stream_id).count(),
+        });
+        // A zero becomes null, which `merged` leaves out.
+        let subjects = NonZero::new(state.subjects);
+        let deleted = NonZero::new((state.last + 1).saturating_sub(state.first).saturating_sub(state.messages));
+        let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
+        let created = text_of(row.created_ns);
+        let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
+        let info = merged(info, self.definition_info(stream_id));
+        Ok(name_ignored(merged(info, self.copies_info(stream_id)), self.ignored_by(&row.config)))
+    }
+}
+
+/// Returns the largest size of a subject with its count in JSON.
+fn item_bytes(subject: &str) -> usize {
+    let escapes = subject.bytes().filter(|byte| byte.is_ascii_control() || b"\"\\".contains(byte)).count();
+    subject.len() + 5 * escapes + 24
+}
+
+pub(in crate::keeper) fn read_config(name: &str, body: &[u8]) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
+    check_configurable(name)?;
+    let (config, filters) = StreamConfig::read(body)?;
+    if config.name == name { Ok((config, filters)) } else { Err(ApiError::stream_name_differs()) }
+}

@@ -1,0 +1,108 @@
+//! Implements read-ahead for the cache of stored rows: a cache miss also reads the rows that the next operations will need.
+//!
+//! A publish to a bucket needs the row of its subject, and then the block of the index with the message that it replaces. These rows
+//! lie anywhere. One read for each would limit a tenant to a few thousand keys per second.
+
+use std::collections::BTreeSet;
+
+use glocal_core::limits::ROWS_AHEAD_MAX;
+
+use super::cache::block_key;
+use crate::config::limit;
+use crate::keeper::publishing::subjects::subject_key;
+use crate::keeper::{Keeper, Operation, StepError, StreamId};
+use crate::key::{Key, Kind};
+use crate::rows::{Entry, SubjectRow};
+use crate::store::{KeyRange, Row, Rows};
+
+/// Part of the cache for each block of the index that is read ahead, in bytes. A block takes a quarter of it.
+const BLOCK_SHARE_BYTES: u64 = 32 * 1024;
+
+impl Keeper {
+    /// Returns the ranges to read after [`crate::keeper::Step::Missing`]: the missing one, and then single rows for the steps that follow.
+    /// [`Self::give`] must get the result for all of them.
+    pub(crate) fn plan_read<'o>(
+        &mut self,
+        missing: KeyRange,
+        waiting: impl Iterator<Item = &'o Operation>,
+    ) -> Vec<KeyRange> {
+        let mut keys = self.cache.take_wanted();
+        // These rows do not go to the cache.
+        if !self.is_open() || !self.rebuilds.is_empty() {
+            return vec![missing];
+        }
+        let is_for_publish =
+            matches!(missing.start.kind, Kind::Subject | Kind::Index) && missing.end == missing.start.next();
+        if is_for_publish {
+            self.add_rows_of_publishes(&mut keys, waiting);
+        }
+        self.ahead = keys.into_iter().filter(|key| !missing.contains(key)).collect();
+        let single_rows = self.ahead.iter().map(|key| KeyRange::new(*key, key.next()));
+        std::iter::once(missing).chain(single_rows).collect()
+    }
+
+    /// Returns the row of a message's subject. If it is missing, those of the next messages in its block are read with it,
+    /// because purges and expiry go through a stream in sequence.
+    pub(in crate::keeper) fn subject_in_sequence(
+        &mut self,
+        stream: StreamId,
+        entry: &Entry,
+    ) -> Result<SubjectRow, StepError> {
+        let result = self.subject(stream, &entry.subject);
+        if matches!(result, Err(StepError::Missing(_))) {
+            let later = self.cache.block(stream, entry.seq)?.iter().filter(|other| other.seq > entry.seq);
+            let keys: Vec<_> = later.map(|other| subject_key(&self.catalog, stream, &other.subject)).collect();
+            self.cache.want(keys.into_iter());
+        }
+        result
+    }
+
+    fn add_rows_of_publishes<'o>(&mut self, keys: &mut BTreeSet<Key>, waiting: impl Iterator<Item = &'o Operation>) {
+        // Too many blocks would empty the cache before their publishes have had their turn.
+        let mut blocks_left = self.cache_bytes_max() / BLOCK_SHARE_BYTES;
+        for operation in waiting.take(ROWS_AHEAD_MAX - keys.len()).filter(|operation| operation.is_publish()) {
+            self.cache.visit(4);
+            match self.next_row_of(&operation.subject) {
+                Some(key) if key.kind == Kind::Subject => {
+                    keys.insert(key);
+                }
+                Some(key) if blocks_left > 0 => blocks_left -= u64::from(keys.insert(key)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the first row that a publish to a subject will miss.
+    fn next_row_of(&mut self, subject: &str) -> Option<Key> {
+        let stream_id = self.stream_for(subject)?;
+        let stream = self.catalog.stream(stream_id).ok()?;
+        if stream.state.unrecorded == 0 && !stream.row.config.counts_subjects() {
+            return None;
+        }
+        let key = subject_key(&self.catalog, stream_id, subject);
+        if !self.cache.knows(key) {
+            return Some(key);
+        }
+        let max = limit(stream.row.config.max_msgs_per_subject)?;
+        let row = self.subject(stream_id, subject).ok().filter(|row| row.messages >= max)?;
+        Some(block_key(stream_id, row.oldest()?)).filter(|key| !self.cache.knows(*key))
+    }
+
+    /// Passes the result of a read to the cache. `ahead` are the keys that were read besides the range `asked`.
+    pub(in crate::keeper) fn cache_rows(&mut self, asked: KeyRange, ahead: &[Key], Rows { rows, rest }: Rows) {
+        let (own, others): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| asked.contains(&row.key));
+        // The cache must not take the unread rest for empty. Ranges are read in order, so the rest consists of the last ones.
+        let read_ahead = ahead.len().checked_sub(rest.len());
+        let end = rest.first().filter(|_| read_ahead.is_none()).map_or(asked.end, |rest| rest.start);
+        let mut damaged = self.cache.give(KeyRange::new(asked.start, end), own);
+
+        let mut others = others.into_iter().peekable();
+        for &key in ahead.iter().take(read_ahead.unwrap_or(0)) {
+            let row = others.next_if(|row| row.key == key);
+            damaged.extend(self.cache.give(KeyRange::new(key, key.next()), row.into_iter().collect()));
+        }
+        for key in damaged {
+            self.note_damaged(key);
+        }
+    }
+}

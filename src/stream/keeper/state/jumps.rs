@@ -1,0 +1,108 @@
+//! Corrects the stored times of a tenant's streams and consumers after the wall clock has jumped.
+//!
+//! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are stored
+//! again at once, and repeating schedules and times to live are set again by the work of their streams. [`crate::keeper::copies::aging`]
+//! has the rules for mirrors.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::CLOCK_AHEAD_NS_MAX;
+
+use crate::Now;
+use crate::clock::text_of;
+use crate::keeper::publishing::directives::Directives;
+use crate::keeper::publishing::schedule::repeating;
+use crate::keeper::{Keeper, Owner, Progress, StepError, StreamId};
+use crate::key::{Key, Kind};
+use crate::rows::Entry;
+
+/// Progress of the search for repeating schedules that were set before a jump back.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Rescheduling {
+    /// Next row of a schedule, for each stream whose search is not over.
+    next: BTreeMap<StreamId, Key>,
+    /// Time of the clock before the jump.
+    before_ns: u64,
+}
+
+impl Rescheduling {
+    /// Returns the time to store. It stays ahead until all searches are over, so that a restart repeats the jump.
+    pub(in crate::keeper) fn stored_ns(&self, clock_ns: u64) -> u64 {
+        if self.next.is_empty() { clock_ns } else { clock_ns.max(self.before_ns) }
+    }
+}
+
+impl Keeper {
+    /// Moves the tenant's clock to the present.
+    pub(in crate::keeper) fn follow_clock(&mut self, now: Now) {
+        let expected_ns = self.clock.advance(now);
+        // Stored delays count from the stored clock, so it goes back only after they are read.
+        if !self.is_open() {
+            return;
+        }
+        if self.clock.go_back(now) {
+            self.rewrite_times(expected_ns);
+            self.distrust_expiry();
+        }
+
+        let jump_ns = self.clock.ns.abs_diff(expected_ns);
+        // The agenda has monotonic times, which were computed from the clock before the jump.
+        if jump_ns >= 1_000_000_000 {
+            self.agenda.wake_all(now.time);
+        }
+        if jump_ns > CLOCK_AHEAD_NS_MAX {
+            let effect =
+                if self.clock.ns > expected_ns { "messages expire and schedules run early" } else { "it was ahead" };
+            self.output.jump = Some(format!(
+                "their clock has jumped from {} to {}: {effect}; check the time service of this machine",
+                text_of(expected_ns),
+                text_of(self.clock.ns)
+            ));
+        }
+    }
+
+    fn rewrite_times(&mut self, before_ns: u64) {
+        for consumer in self.catalog.consumers.values() {
+            consumer.store_delays(&mut self.cache);
+        }
+        self.rescheduling.before_ns = before_ns;
+        for (&id, stream) in &self.catalog.streams {
+            if stream.state.schedule_ns != 0 {
+                self.rescheduling.next.insert(id, id.key(Kind::Schedule, self.clock.ns, 0));
+                self.agenda.wake(Owner::Stream(id), self.now);
+            }
+        }
+    }
+
+    /// Looks at the schedules after a jump back, one in each step. A repeating one waits at most for its period.
+    pub(in crate::keeper) fn reschedule_next(&mut self, stream: StreamId) -> Result<Progress, StepError> {
+        let Some(&next) = self.rescheduling.next.get(&stream) else { return Ok(Progress::Done(())) };
+        let Some(key) = self.cache.first_key(next)? else {
+            self.rescheduling.next.remove(&stream);
+            return Ok(Progress::Done(()));
+        };
+        match self.reschedule(key) {
+            Err(missing @ StepError::Missing(_)) => return Err(missing),
+            // A damaged schedule is an error for its own run, and must not hold up the others.
+            Ok(()) | Err(StepError::Refused(_)) => {}
+        }
+        self.rescheduling.next.insert(stream, key.next());
+        Ok(Progress::More)
+    }
+
+    fn reschedule(&mut self, key: Key) -> Result<(), StepError> {
+        let stream = StreamId::of(key);
+        let Some(entry) = self.entry(stream, key.b)?.cloned() else { return Ok(()) };
+        let message = self.message(stream, entry.seq, 1)?;
+        let directives = Directives::parse(message.headers());
+        if !self.is_schedule(stream, &entry)? {
+            return self.restart_ttl(key, entry, &directives);
+        }
+        // A schedule with a fixed time is right again after the jump.
+        let due_ns = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, self.clock.ns, self.clock.ns));
+        if let Some(due_ns) = due_ns.filter(|ns| *ns < entry.due_ns) {
+            self.move_schedule(key, Entry { due_ns, ..entry })?;
+        }
+        Ok(())
+    }
+}

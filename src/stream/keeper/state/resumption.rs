@@ -1,0 +1,83 @@
+//! Detects that a stream was rolled back, by an import or by the restore of a disk or a database.
+//!
+//! Such a stream uses sequences a second time. The home cannot always know that, so each stream notes the sequence and the time of its
+//! first message after the rows were read: a *resumption*. A reader that had seen this sequence at an earlier time knows that the
+//! stream was replaced.
+//!
+//! A writer to a key-value bucket knows only a revision (a sequence), and not its time. So if the keeper itself sees its rows go
+//! back, buckets skip the revisions that they have given out.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::RESUMPTIONS_MAX;
+use serde_json::{Value, json};
+
+use super::catalog::Stream;
+use crate::clock::text_of;
+use crate::keeper::{Keeper, StreamId};
+use crate::key::Kind;
+use crate::rows::Resumption;
+
+/// Revisions that a tenant's buckets had reached before the keeper forgot its state.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Revisions {
+    /// Time in the tenant's row, as the store had it then.
+    stored_ns: u64,
+    /// Last sequence, by the name of the stream.
+    last: Vec<(String, u64)>,
+}
+
+impl Keeper {
+    /// Notes that a stream goes on with its next sequence.
+    pub(in crate::keeper) fn resume(&mut self, id: StreamId) -> Result<(), ApiError> {
+        self.end_life(id)?;
+        let stream = self.catalog.stream_mut(id)?;
+        let new = Resumption { seq: stream.state.last + 1, ns: self.clock.ns };
+        let forgotten = (stream.row.resumed.len() + 1).saturating_sub(RESUMPTIONS_MAX);
+        stream.row.resumed = stream.row.resumed.iter().copied().skip(forgotten).chain([new]).collect();
+        stream.is_loaded = false;
+        self.cache.touch(id.key(Kind::Stream, 0, 0));
+        Ok(())
+    }
+
+    /// Returns the resumptions of a stream for an answer.
+    pub(in crate::keeper) fn resumptions(&self, id: StreamId) -> Result<Value, ApiError> {
+        let resumed = self.catalog.stream(id)?.row.resumed.iter();
+        Ok(resumed.map(|resumption| json!({ "seq": resumption.seq, "ts": text_of(resumption.ns) })).collect())
+    }
+
+    pub(in crate::keeper) fn revisions(&self) -> Revisions {
+        let is_bucket = |stream: &Stream| {
+            !stream.row.is_deleted && stream.row.config.subjects.iter().any(|subject| subject.starts_with("$KV."))
+        };
+        let buckets = self.catalog.streams.values().filter(|stream| is_bucket(stream));
+        let last = buckets.map(|stream| (stream.row.config.name.clone(), stream.state.last)).collect();
+        Revisions { stored_ns: self.stored_ns, last }
+    }
+
+    /// Makes buckets skip their used revisions, if the rows that were just read are older than the stored ones were.
+    pub(in crate::keeper) fn skip_revisions(&mut self, before: &Revisions) {
+        self.stored_ns = self.catalog.tenant.clock_ns;
+        if self.stored_ns >= before.stored_ns {
+            return;
+        }
+        for (name, last) in &before.last {
+            // A bucket that the older rows lack has nothing to skip.
+            let _ = self.catalog.stream_id(name).and_then(|id| self.skip_to(id, *last, self.clock.ns));
+        }
+    }
+
+    /// Continues a stream as if its messages up to the sequence `last` had been stored until the time `ns`, and deleted.
+    pub(in crate::keeper) fn skip_to(&mut self, id: StreamId, last: u64, ns: u64) -> Result<(), ApiError> {
+        if self.state(id)?.last >= last {
+            return Ok(());
+        }
+        self.resume(id)?;
+        let state = self.state_mut(id)?;
+        state.last = last;
+        state.last_ns = ns;
+        if state.messages == 0 {
+            state.first = last + 1;
+        }
+        Ok(())
+    }
+}
