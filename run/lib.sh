@@ -18,6 +18,8 @@ CLIENT_SECONDS_MAX=120
 [ "${CHECK_BOUNDS:-1}" != 0 ] || CLIENT_SECONDS_MAX=600
 # Seed of all random cases of a test. run/long.sh chooses a new one for each run.
 export TEST_SEED=${TEST_SEED:-0}
+# Makes the package tests/support importable.
+export PYTHONPATH=$REPO/tests PYTHONDONTWRITEBYTECODE=1
 PASSED=0
 FAILED=0
 

@@ -11,18 +11,19 @@ source "$HERE/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/bench/mqtt.sh [--part messages|devices|sessions|absent]… [--stored] [--broker glocal|earlier|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
+usage: run/bench/mqtt.sh [--part messages|singles|devices|sessions|absent]… [--stored] [--broker glocal|earlier|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
 
 Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each measurement has a new broker.
 
   --part messages   the broker's processor time for a message of 256 B, with QoS 0 and 1. Four publishers go through 10,000 topics, and
                     each has one subscriber. They write 50 messages at a time, which the goals are for, and then one at a time
+  --part singles    the same for 500 messages of 100 B a second, which 100 devices send in turns to one subscriber
   --part devices    the memory of an idle connection with one subscription, and the time in which all connect again
   --part sessions   messages/s of 256 B with QoS 1, from 100 publishers to 100 persistent sessions. Each has 20 on their way.
                     It runs at one broker and from a site to its hub, each also with syncs that take 10 ms longer
   --part absent     only with Glocal: the memory with a stored session of each absent device, and the time of a start with them
   --stored          Glocal stores its sessions. The last two parts need that, and run only if they are named
-  --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for the first three parts
+  --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for all parts but the last
   --seconds N       length of each measurement; 4
   --rounds N        measurements of processor time, of which the median counts; 3
   --devices N       number of devices; 10000
@@ -39,7 +40,7 @@ PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000 STORED=()
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
         --stored:*) STORED=('mqtt = { stored = true }') && shift && continue ;;
-        --part:messages | --part:devices | --part:sessions | --part:absent) PARTS+=("$2") ;;
+        --part:messages | --part:singles | --part:devices | --part:sessions | --part:absent) PARTS+=("$2") ;;
         --broker:glocal | --broker:earlier | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
         --seconds:[1-9]*) RUN_SECONDS=$2 ;;
         --rounds:[1-9]*) ROUNDS=$2 ;;
@@ -49,7 +50,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(messages devices)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(messages singles devices)
 [ ${#BROKERS[@]} -gt 0 ] || BROKERS=(glocal mosquitto nats)
 ! $NEEDS_BUILD || cargo build --release --locked --quiet --manifest-path "$REPO/Cargo.toml"
 need_binary
@@ -195,6 +196,23 @@ part_messages() {
                 GOALS+=("cpu_of_qos${qos}_to_best_peer $(awk -v own="$own" -v best="$best" 'BEGIN { printf "%.2f", own / best }') most 0.5")
             fi
         done
+    done
+}
+
+part_singles() {
+    local qos broker round load ratio
+    printf '\n%-10s %4s %16s %10s\n' broker QoS 'µs per message' wake-ups
+    for qos in 0 1; do
+        load=(singles --qos "$qos")
+        for ((round = 0; round < ROUNDS; round++)); do
+            for broker in "${BROKERS[@]}"; do measure "$broker" "${load[@]}"; done
+        done
+        for broker in "${BROKERS[@]}"; do
+            printf '%-10s %4d %15.1f %10.2f\n' "$broker" "$qos" "$(figure 1 "$broker" "${load[@]}")" "$(figure 2 "$broker" "${load[@]}")"
+        done
+        [[ " ${BROKERS[*]} " == *' glocal '* && " ${BROKERS[*]} " == *' mosquitto '* ]] || continue
+        ratio=$(awk -v own="$(figure 1 glocal "${load[@]}")" -v peer="$(figure 1 mosquitto "${load[@]}")" 'BEGIN { printf "%.2f", own / peer }')
+        GOALS+=("cpu_of_single_qos${qos}_to_mosquitto $ratio most 0.8")
     done
 }
 

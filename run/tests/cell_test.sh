@@ -34,7 +34,6 @@ while [ $# -gt 0 ]; do
         --mqtt)
             CLIENT=mqtt PROGRAM=tests/mqtt/judge/takeovers.py
             MQTT_EDITS=(-e '/^operator =/a mqtt = { stored = true }' -e '/^nats_port =/a mqtt_port = 0')
-            export PYTHONPATH=$REPO/tests/mqtt:$REPO/tests/cell:$REPO/tests/sites
             ;;
         --rounds) ROUNDS=${2:?} && shift ;;
         --cells) CELLS=${2:?} && shift ;;

@@ -35,7 +35,7 @@ need_binary
 
 INSIDER=$REPO/tests/insider
 temporary_mesh insider
-export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/mqtt
+export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts
 
 GLOBAL=global-broker-g
 A=region-a-broker-a

@@ -53,8 +53,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 need_binary
-export MESH_BIN MESH_DIR PYTHONDONTWRITEBYTECODE=1
-export PYTHONPATH=$REPO/tests/differential:$REPO/tests/insider:$REPO/tests/mqtt:$REPO/tests/clients:$REPO/tests/clients/raw
+export MESH_BIN MESH_DIR
 PROGRAM=(python3 "$REPO/tests/interference")
 
 # print_plan FIRST END

@@ -60,7 +60,7 @@ PYTHON=python3
 CLIENT_SECONDS_MAX=3600
 
 temporary_mesh memory
-export MESH_DIR PYTHONPATH=$REPO/tests/mqtt
+export MESH_DIR
 HOSTILE=()
 trap 'end_children "${HOSTILE[@]}"; end_test' EXIT
 

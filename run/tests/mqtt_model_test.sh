@@ -40,6 +40,6 @@ ulimit -n "$(ulimit -Hn)"
 
 temporary_mesh mqtt-model
 
-export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/mqtt:$REPO/tests/cell:$REPO/tests/sites
+export MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts
 checks "$REPO/tests/clients/python/.venv/bin/python" -B "$REPO/tests/mqtt/model" "${OPTIONS[@]}"
 summary

@@ -81,6 +81,6 @@ print_plan >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 
-export DEVICES IS_STORED MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts PYTHONPATH=$REPO/tests/cell:$REPO/tests/sites
+export DEVICES IS_STORED MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts
 checks "$REPO/tests/clients/mqtt/.venv/bin/python" -B "$REPO/tests/mqtt" "${OPTIONS[@]}"
 summary

@@ -29,8 +29,8 @@ CONFIG=$MESH_DIR/nodes/$NODE/node.toml
 # Certificates that must not get in: under another root; out of date; with two organisations, from the region's own CA.
 REGION=$MESH_DIR/regions/region-a
 REFUSED=$MESH_DIR/refused
-"$CLIENTS/pki.py" foreign "$REFUSED"
-leaf() { "$CLIENTS/pki.py" leaf "$REFUSED" "$1" "$2" --ca "$REGION/ca.pem" --ca-key "$REGION/ca.key" --chain "$REGION/ca.pem" "${@:3}"; }
+"$REPO/tests/support/pki.py" foreign "$REFUSED"
+leaf() { "$REPO/tests/support/pki.py" leaf "$REFUSED" "$1" "$2" --ca "$REGION/ca.pem" --ca-key "$REGION/ca.key" --chain "$REGION/ca.pem" "${@:3}"; }
 leaf expired /O=tenantA/OU=region-a/CN=alice --expired
 leaf two-o /O=tenantA/O=tenantB/OU=region-a/CN=alice
 leaf unknown-tenant /O=tenantZ/OU=region-a/CN=alice

@@ -23,7 +23,7 @@ ORIGIN=http://127.0.0.1:$PAGE_PORT
 plan_with_free_ports "$REPO/mesh-configs/single.fabric.toml" |
     sed "s/^broker_port = .*/&\nnats_ws_port = $WS_PORT/" >"$MESH_DIR/fabric.toml"
 make_fabric
-"$REPO/tests/clients/pki.py" foreign "$MESH_DIR/foreign"
+"$REPO/tests/support/pki.py" foreign "$MESH_DIR/foreign"
 start_node $NODE "GLOCAL_NATS_WS_ALLOWED_ORIGINS=https://dashboard.example,$ORIGIN"
 if ! await_node $NODE; then
     fail "$NODE starts" "$(tail -n 5 "$(log_file $NODE)")"

@@ -109,9 +109,9 @@ check 'neither key nor secret is in the log' no_secret_is_logged
 say '-- the page'
 # An agent's name must be a label, so the broker treats this agent as one without a name.
 CA=$MESH_DIR/regions/region-a/ca
-"$REPO/tests/clients/pki.py" leaf "$MESH_DIR/agents/tenantA" markup '/O=tenantA/OU=region-a/CN=<img src=x onerror=injected=1>' \
+"$REPO/tests/support/pki.py" leaf "$MESH_DIR/agents/tenantA" markup '/O=tenantA/OU=region-a/CN=<img src=x onerror=injected=1>' \
     --ca "$CA.pem" --ca-key "$CA.key" --chain "$CA.pem"
-"$REPO/tests/clients/pki.py" foreign "$MESH_DIR/agents/tenantA"
+"$REPO/tests/support/pki.py" foreign "$MESH_DIR/agents/tenantA"
 subscriber nameless tenantA/markup $HOME_NODE "nameless.$MARKUP"
 subscriber orders $ALICE $NEAR 'orders.>'
 

@@ -83,7 +83,7 @@ plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 
 export MESH_BIN MESH_DIR
-if PYTHONPATH=$REPO/tests/cell "$REPO/tests/clients/python/.venv/bin/python" -B "$REPO/tests/sites" "${OPTIONS[@]}"; then
+if "$REPO/tests/clients/python/.venv/bin/python" -B "$REPO/tests/sites" "${OPTIONS[@]}"; then
     pass 'the sites keep their promises'
 else
     fail 'the sites keep their promises' "TEST_SEED=$TEST_SEED"

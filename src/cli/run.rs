@@ -81,11 +81,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     let prepared = glocal_node::prepare(config)?.with_overrides(define);
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if threads > 0 {
-        runtime.worker_threads(threads);
-    }
-    let runtime = runtime.enable_all().build()?;
+    let runtime = glocal_node::session_runtime(threads)?;
 
     runtime.block_on(async {
         let node = Node::start(prepared).await?;

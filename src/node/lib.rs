@@ -60,3 +60,4 @@ pub use start::{Listening, StartError, prepare};
 #[path = "../core/fixtures.rs"]
 #[expect(dead_code, reason = "these tests need names only")]
 mod fixtures;
+pub use turns::session_runtime;

@@ -10,10 +10,11 @@ mod pump;
 mod read_buffer;
 mod standing;
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -260,7 +261,7 @@ where
                     changed.set(next_change(changes));
                     Ok(Event::Changed)
                 }
-                event = self.pump.next(handle.as_deref(), &mut self.buffer, activity, self.context.clock) => event,
+                event = poll_fn(|cx| self.poll_event(cx, handle.as_deref(), activity)) => event,
             };
             let now = self.context.clock.now();
             let ended = match event {
@@ -279,6 +280,19 @@ where
                 return End::NotReading;
             }
         }
+    }
+
+    fn poll_event(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        handle: Option<&SessionHandle>,
+        activity: Activity,
+    ) -> Poll<std::io::Result<Event>> {
+        let polled = self.pump.poll_next(cx, handle, &mut self.buffer, activity, self.context.clock);
+        if polled.is_pending() {
+            self.spent = 0;
+        }
+        polled
     }
 
     async fn on_event(&mut self, event: Event, began: Time, now: Time) -> Result<(), End<M::End>> {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
-use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX};
+use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX, TURNS_UNCONTESTED_NANOS_MAX};
 use glocal_core::queue::meter::Meter;
 use glocal_core::quota::turns::{Payer, Turns as Order, Usage};
 use glocal_core::tenant::Tenant;
@@ -40,8 +40,22 @@ tokio::task_local! {
 }
 
 thread_local! {
-    /// Nanoseconds of turns on this thread since it was last made to poll its sockets.
+    /// Nanoseconds of turns on this thread since it last polled its sockets.
     static SINCE_LOOK: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Returns a runtime for a node, with this number of threads; 0 means one for each processor.
+///
+/// # Errors
+/// The error of the system if it cannot start a thread.
+pub fn session_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if threads > 0 {
+        builder.worker_threads(threads);
+    }
+    // While a thread sleeps, it or another one waits for the sockets.
+    builder.on_thread_unpark(|| SINCE_LOOK.set(0));
+    builder.enable_all().build()
 }
 
 /// Turns of one node.
@@ -160,14 +174,17 @@ impl Connection {
             meter.nanos.add(nanos);
         }
         let weight = self.tenant.get().map_or(1, |tenant| tenant.section().weight);
-        let looks = SINCE_LOOK.get() + nanos > TURNS_NANOS_MAX;
-        SINCE_LOOK.set(if looks { 0 } else { SINCE_LOOK.get() + nanos });
+        let since_look = SINCE_LOOK.get() + nanos;
+        let mut looks = false;
         self.turns.change(|order| {
             order.finish(admitted, Usage { payer: self.payer(), weight, nanos }, is_woken.then(|| Arc::clone(self)));
+            // After the last turn, the thread usually sleeps and polls its sockets anyway.
+            looks = since_look > if order.is_last() { TURNS_UNCONTESTED_NANOS_MAX } else { TURNS_NANOS_MAX };
             if !looks {
                 order.release();
             }
         });
+        SINCE_LOOK.set(if looks { 0 } else { since_look });
         if looks {
             // The runtime drops the waker after it has polled its sockets. This frees the place.
             let place = Waker::from(Arc::new(TurnGuard(self.turns.clone())));

@@ -15,6 +15,7 @@ import time
 import urllib.request
 
 import nats
+from support.polling import Late, until
 
 LINK_MBIT = 100
 PAYLOAD = random.Random(0).randbytes(1024)
@@ -46,19 +47,11 @@ def read_options():
 OPTIONS = read_options()
 
 
-async def until(condition, seconds=60, pause=0.02):
-    """Returns the time at which an asynchronous condition held, or None after so many seconds."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if await condition():
-            return time.monotonic()
-        await asyncio.sleep(pause)
-    return None
-
-
-async def require(what, condition):
-    if not await until(condition):
-        raise TimeoutError(f"waited in vain until {what}")
+async def time_of(condition, seconds):
+    """Returns the time at which a condition held, or None after so many seconds."""
+    with contextlib.suppress(Late):
+        await until("the condition holds", condition, seconds)
+        return time.monotonic()
 
 
 class Pair:
@@ -85,7 +78,7 @@ class Pair:
                 answers = [await self.home.request(f"$JS.{domain}.API.INFO", timeout=2) for domain in ("home", "plant")]
                 return not any("error" in json.loads(answer.data) for answer in answers)
 
-        await require(f"{self.name} serves both domains", reaches_both)
+        await until(f"{self.name} serves both domains", reaches_both)
 
     async def api(self, domain, name, body=None):
         connection = self.home if domain == "home" else self.site
@@ -113,7 +106,7 @@ class Pair:
         async def has_all():
             return await self.count(domain, name) >= count
 
-        await require(f"{name} has {count} messages at {domain} of {self.name}", has_all)
+        await until(f"{name} has {count} messages at {domain} of {self.name}", has_all)
 
     async def has_bridge(self):
         url = f"http://{OPTIONS.site}:" + ("32080/metrics" if self.is_glocal else "8222/leafz")
@@ -180,7 +173,7 @@ async def resumption(pair, repaired):
     async def has_message():
         return await pair.count("home", "resume") == 2
 
-    bridged, copied = await asyncio.gather(*(until(one, RESUME_SECONDS_MAX) for one in (pair.has_bridge, has_message)))
+    bridged, copied = await asyncio.gather(*(time_of(one, RESUME_SECONDS_MAX) for one in (pair.has_bridge, has_message)))
     return (bridged - repaired, max(0, copied - bridged)) if bridged and copied else (float("inf"), float("inf"))
 
 
@@ -197,7 +190,7 @@ async def resume(pairs):
         async def is_cut_off(pair=pair):
             return not await pair.has_bridge()
 
-        await require(f"{pair.name} has noticed the cut", is_cut_off)
+        await until(f"{pair.name} has noticed the cut", is_cut_off)
         await pair.site.request("resume", PAYLOAD, 60)
     os.kill(OPTIONS.link_pid, signal.SIGUSR2)
     repaired = time.monotonic()
@@ -225,7 +218,7 @@ class Victim:
             await self.send()
             return self.delays_ms
 
-        await require("the other tenant's messages arrive", arrives)
+        await until("the other tenant's messages arrive", arrives)
 
     async def send(self):
         now = time.monotonic()
@@ -247,7 +240,7 @@ class Victim:
         async def has_last():
             return times[-1] in self.delays_ms
 
-        await until(has_last, 5)
+        await time_of(has_last, 5)
         delays = sorted(self.delays_ms.get(sent, float("inf")) for sent in times)
         return task.result(), delays[len(delays) * 99 // 100]
 
@@ -278,7 +271,7 @@ async def catch_up(pair, name, count):
     megabits = len(PAYLOAD) * 8 / 1e6
     began = time.monotonic()
     await pair.create_copy(name)
-    await until(has_all, 5 + CATCH_UP_PATIENCE * count * megabits / LINK_MBIT, pause=0.2)
+    await time_of(has_all, 5 + CATCH_UP_PATIENCE * count * megabits / LINK_MBIT)
     return copied, copied * megabits / (time.monotonic() - began), peaks
 
 

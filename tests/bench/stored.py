@@ -7,48 +7,36 @@ The client sends a fixed number of requests and then awaits all answers, so that
 
 import argparse
 import json
-import os
-import signal
-import socket
-import ssl
-import subprocess
-import tempfile
-import time
 from pathlib import Path
+
+import counted
+from counted import PATIENCE_S
+from support.raw_nats import Connection
 
 WINDOW = 500
 WARM_UP = 2000
-PATIENCE_S = 300
 INBOX = b"_INBOX.Zx8Qm3kT0bWc5RfYh2LnVd"
-PORTS = ("broker_port", "quic_port", "bridge_port", "enroll_port")
 
 
-class Client:
-    """NATS client that gives each request its own reply subject, as the libraries do."""
+class Requester:
+    """Gives each request its own reply subject, as the libraries do, and writes many requests at once."""
 
-    def __init__(self, port, keys):
-        tls = ssl.create_default_context(cafile=keys / "root.pem")
-        tls.load_cert_chain(keys / "agent.pem", keys / "agent.key")
-        plain = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
-        plain.recv(4096)
-        self.socket = tls.wrap_socket(plain, server_hostname="localhost")
-        self.input = self.socket.makefile("rb")
+    def __init__(self, broker):
+        self.connection = Connection.greeted("127.0.0.1", broker.ports["nats_port"], broker.tls(), PATIENCE_S).log_in()
+        self.connection.subscribe(f"{INBOX.decode()}.*")
         self.requests = 0
-        self.socket.sendall(b'CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB %b.* 1\r\n' % INBOX)
 
     def send(self, requests):
         packets = []
         for subject, payload in requests:
             self.requests += 1
             packets.append(b"PUB %b %b.%x %d\r\n%b\r\n" % (subject, INBOX, self.requests, len(payload), payload))
-        self.socket.sendall(b"".join(packets))
+        self.connection.send(b"".join(packets))
 
     def receive(self):
         """Returns the reply subject and the payload of the next message."""
-        while (words := self.input.readline().split()) == [b"PING"]:
-            self.socket.sendall(b"PONG\r\n")
-        assert words[:1] == [b"MSG"], f"the broker has sent {words}"
-        return words[-2], self.input.read(int(words[-1]) + 2)[:-2]
+        message = self.connection.next()
+        return message.reply.encode(), message.payload
 
     def ask(self, verb, body):
         self.send([(b"$JS.API." + verb, json.dumps(body).encode())])
@@ -93,40 +81,10 @@ def carry(client, case, begin_to_count):
     assert left == (0 if "job" in case else len(numbers)), f"the stream has {left} messages"
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
-
-
 def count(binary, case, profile):
-    with tempfile.TemporaryDirectory(prefix="glocal-stored.") as name:
-        home = Path(name)
-        environment = {"PATH": os.environ["PATH"], "HOME": name}
-        subprocess.run([binary, "init", "--dir", home, "--no-start"], env=environment, check=True, capture_output=True)
-        port = free_port()
-        settings = [f"nats_port={port}", f"ready_file={home}/ready", "ops_listen=127.0.0.1:0", "runtime_threads=1", "busy_poll_us=0"]
-        settings += [f"{key}={free_port()}" for key in PORTS]
-        # A broker executes itself again, with the settings of its allocator.
-        command = ["valgrind", "--tool=callgrind", "--trace-children=yes", "--instr-atstart=no", f"--callgrind-out-file={profile}"]
-        command += [binary, "run", "-c", home / "node.toml", *(f"-D{setting}" for setting in settings)]
-        # Counted byte by byte, large copies would weigh more than they cost.
-        environment["GLIBC_TUNABLES"] = "glibc.cpu.x86_rep_movsb_threshold=1073741824:glibc.cpu.x86_rep_stosb_threshold=1073741824"
-        log = home / "broker.log"
-        with log.open("w") as output, subprocess.Popen(command, env=environment, stderr=output) as broker:
-            try:
-                while not (home / "ready").exists():
-                    assert broker.poll() is None, log.read_text()
-                    time.sleep(0.1)
-                switch = ["vgdb", f"--pid={broker.pid}", "instrumentation", "on"]
-                client = Client(port, home / ".config/glocal/keys/admin")
-                carry(client, case, lambda: subprocess.run(switch, env=environment, check=True, capture_output=True))
-                # A broker that stops makes its last checkpoint.
-                broker.send_signal(signal.SIGTERM)
-                assert broker.wait(PATIENCE_S) == 0, log.read_text()
-            finally:
-                broker.kill()
-    total = next(line for line in profile.read_text().splitlines() if line.startswith("totals:"))
-    return int(total.split()[1]) / case["messages"]
+    with counted.running(binary, counted.callgrind(profile), "runtime_threads=1") as broker:
+        carry(Requester(broker), case, lambda: broker.count(True))
+    return counted.totals(profile)["Ir"] / case["messages"]
 
 
 def main():

@@ -11,7 +11,8 @@ import time
 
 import faults
 import scenarios
-from mesh import Mesh, Violation, require
+from support.cell import Cell
+from support.verdicts import Violation, require
 from workload import Workload
 
 FAULTS = faults.OF_BROKERS | faults.OF_DATABASES
@@ -63,7 +64,7 @@ async def run_rounds(mesh, names):
 
 
 async def main(names):
-    mesh = Mesh()
+    mesh = Cell()
     await mesh.start()
     if rounds := [name for name in names if name not in scenarios.ALL]:
         await run_rounds(mesh, rounds)

@@ -6,9 +6,11 @@ import functools
 import signal
 import time
 
-from mesh import PATIENCE_SECONDS, helper, require
 from nats.js.errors import ServiceUnavailableError
-from proxy import SYNC
+from support.commands import helper
+from support.database_proxy import SYNC
+from support.polling import PATIENCE_SECONDS
+from support.verdicts import require
 from workload import patiently
 
 

@@ -5,9 +5,12 @@ import collections
 import contextlib
 import shutil
 
-from mesh import DIRECTORY, PATIENCE_SECONDS, helper, require, run, until
 from nats.errors import NoRespondersError
 from nats.js.errors import ServiceUnavailableError
+from support.commands import helper, run
+from support.directory import DIRECTORY
+from support.polling import PATIENCE_SECONDS, until
+from support.verdicts import require
 from workload import UNAVAILABLE, patiently, read_all
 
 # Longer than a standby waits before it takes over.
@@ -70,7 +73,7 @@ async def no_database(mesh, active, standby):
     log = await Log.create(mesh, "outage")
     await helper("postgres_stop", mesh.clusters[0])
     await until("callers get 10008", log.is_refused)
-    for broker in mesh.cell:
+    for broker in mesh.hubs:
         await until(f"{broker.name} is not ready", lambda broker=broker: is_unready(broker, "cell:"))
     await helper("postgres_start", mesh.clusters[0])
     await log.append("second")
@@ -118,7 +121,7 @@ async def shrink(mesh, active, standby):
     printed = await mesh.set_home("shop|quiet", [standby.name])
     await log.append("second")
     require(await standby.is_on("cell_active"), "the broker that is left is not active")
-    printed += await mesh.set_home("shop|quiet", [broker.name for broker in mesh.cell])
+    printed += await mesh.set_home("shop|quiet", [broker.name for broker in mesh.hubs])
     require("moves" not in printed, printed)
     await standby.command("stream", "handover")
     await log.append("third")
@@ -137,7 +140,7 @@ async def move(mesh, active, standby):
         await patiently(message.ack_sync)
 
     await take(b"first")
-    cell = [broker.name for broker in mesh.cell]
+    cell = [broker.name for broker in mesh.hubs]
     for step, source, target, home in [
         ("there", mesh.gateway, active, cell),
         ("back", active, mesh.gateway, mesh.gateway.name),

@@ -11,9 +11,10 @@ import itertools
 import time
 
 import nats
-from mesh import Violation, require, until
 from nats.js.api import ConsumerConfig
 from nats.js.errors import APIError, NoStreamResponseError, ServiceUnavailableError
+from support.polling import until
+from support.verdicts import Violation, require
 
 STREAM = "JOBS"
 UNAVAILABLE = 10008

@@ -19,13 +19,9 @@ import sys
 import threading
 import time
 
-HERE = pathlib.Path(__file__).resolve().parent
-sys.path += [str(HERE / "raw"), str(HERE.parent / "differential")]
-
-import servers  # noqa: E402
-from connection import SILENCE_S, Connection  # noqa: E402
-from lockstep import header_block  # noqa: E402
-from side import SECOND_NS, Side, await_streams, header, status  # noqa: E402
+from support import servers
+from support.raw_nats import SILENCE_S, Connection
+from support.side import SECOND_NS, Side, await_streams, header, header_block, status
 
 STALE = 10071
 # The home checks 16 messages in one step.
@@ -78,7 +74,7 @@ class Worker:
 
     def __init__(self, name, server, records, chance):
         self.name = name
-        self.connection = Connection(server)
+        self.connection = Connection.to_server(server)
         self.records = records
         self.chance = chance
         self.finished_job = None
@@ -119,7 +115,7 @@ class Worker:
 
     def pull(self, count):
         request = json.dumps({"batch": count, "no_wait": True}).encode()
-        inbox = self.connection.send("$JS.API.CONSUMER.MSG.NEXT.jobs.workers", request)
+        inbox = self.connection.start_request("$JS.API.CONSUMER.MSG.NEXT.jobs.workers", request)
         while len(inbox) < count and all(message.reply for message in inbox):
             self.connection.read()
         return [Job(message.subject, message.reply) for message in inbox if message.reply]
@@ -255,7 +251,7 @@ def label(message):
 def read_results(connection, seq):
     messages = []
     while True:
-        inbox = connection.send("$JS.API.DIRECT.GET.results", json.dumps({"seq": seq, "batch": 500}).encode())
+        inbox = connection.start_request("$JS.API.DIRECT.GET.results", json.dumps({"seq": seq, "batch": 500}).encode())
         while not inbox or not status(inbox[-1]):
             connection.read()
         *page, end = inbox
@@ -278,7 +274,7 @@ def describe_server(options):
 
 
 def create_streams(server):
-    connection = Connection(server)
+    connection = Connection.to_server(server)
     await_streams(connection)
     # The jobs of a lost batch return within a few rounds.
     consumer = {"durable_name": "workers", "ack_policy": "explicit", "ack_wait": 2 * SECOND_NS}

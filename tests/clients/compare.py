@@ -22,7 +22,7 @@ import threading
 import time
 import tomllib
 
-import servers
+from support import servers
 
 HERE = pathlib.Path(__file__).resolve().parent
 SUITES = {

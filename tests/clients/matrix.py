@@ -39,7 +39,9 @@ ANSWER_S = 25 if os.environ.get("CHECK_BOUNDS") == "0" else 5
 CLIENTS_AT_ONCE = 4
 
 
-class Mesh:
+class Commands:
+    """Makes the command lines of clients for the running mesh."""
+
     def __init__(self, directory, binary):
         self.directory = directory
         self.binary = binary
@@ -401,7 +403,7 @@ def main():
         KINDS.remove("async-nats")
     troubles = []
     began = time.monotonic()
-    mesh = Mesh(options.mesh, options.binary)
+    mesh = Commands(options.mesh, options.binary)
     try:
         cells = judge(run(mesh, options.count, troubles), options.count)
         request_cells = requests(mesh, troubles)

@@ -14,7 +14,8 @@ import sys
 import time
 
 import nats
-import servers
+from support import servers
+from support.polling import until
 
 HERE = pathlib.Path(__file__).parent
 WORKERS = {
@@ -56,14 +57,6 @@ class Place:
         finally:
             process.kill()
             await process.wait()
-
-
-async def until(what, condition):
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not await condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited too long for {what}")
-        await asyncio.sleep(0.05)
 
 
 async def make_queue(streams, name, **consumer):

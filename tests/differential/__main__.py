@@ -12,20 +12,17 @@ import signal
 import sys
 import time
 
-CLIENTS = pathlib.Path(__file__).resolve().parents[1] / "clients"
-sys.path += [str(CLIENTS), str(CLIENTS / "raw")]
-
-import documented  # noqa: E402
-import generate  # noqa: E402
-import generate_copies  # noqa: E402
-import generate_push  # noqa: E402
-import generate_settings  # noqa: E402
-import leaf  # noqa: E402
-import servers  # noqa: E402
-from copies import CopyRun  # noqa: E402
-from lockstep import MAX_PAYLOAD, Difference, Run  # noqa: E402
-from push import PushRun  # noqa: E402
-from settings_run import SettingsRun  # noqa: E402
+import documented
+import generate
+import generate_copies
+import generate_push
+import generate_settings
+import leaf
+from copies import CopyRun
+from lockstep import MAX_PAYLOAD, Difference, Run
+from push import PushRun
+from settings_run import SettingsRun
+from support import servers
 
 SCRIPT = "run/tests/streams_differential_test.sh"
 # Shrinking only chooses an example of a known difference, so it may be less patient than a verdict.

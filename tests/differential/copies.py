@@ -11,11 +11,10 @@ import uuid
 
 import documented
 from documented import without_marks_of_copies
-from generate import HOUR_NS
 from generate_push import BUCKET
 from leaf import HOME, SITE
-from lockstep import Run, header_block
-from side import Side, delivery, outcome, picked, status
+from lockstep import Run
+from support.side import HOUR_NS, Side, delivery, header_block, outcome, picked, status
 
 COPY_STATE = ("messages", "first_seq", "last_seq", "num_subjects")
 COPY_CONFIG = ("name", "filter_subject", "opt_start_seq")

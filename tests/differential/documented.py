@@ -9,7 +9,7 @@ import functools
 import pathlib
 import re
 
-from generate import HOUR_NS
+from support.side import HOUR_NS
 
 DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "JETSTREAM.md"
 # Number of uses of each row.

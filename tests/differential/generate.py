@@ -6,7 +6,9 @@ stream's subjects. Header texts are Latin-1, so that each character is one byte.
 
 import random
 
-HOUR_NS = 3_600_000_000_000
+from support.chance import some
+from support.side import HOUR_NS
+
 SUBJECTS = ["§.a", "§.a", "§.b", "§.c.x"]
 SCHEDULES = ["§.later.1", "§.later.2"]
 FILTERS = [["§.a"], ["§.b"], ["§.c.>"], ["§.*"], ["§.a", "§.b"], ["§.>"]]
@@ -16,11 +18,6 @@ ANSWERS = [
     *["+ACK", "+ACK", "+ACK", "", "+OK", "+NXT", "+WPI", "+TERM", "+TERM no milk"],
     *["-NAK", "-NAK", "-NAK", "-NAK soon", "-NAK 1h", '-NAK {"delay":3600000000000}', '-NAK{"delay":3600000000000}'],
 ]
-
-
-def some(chance, **choices):
-    """Returns random settings. Each value is a probability and a list to choose from."""
-    return {key: chance.choice(values) for key, (share, values) in choices.items() if chance.random() < share}
 
 
 def limits(chance):

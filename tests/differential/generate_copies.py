@@ -6,8 +6,9 @@ kind of copy and its stores, so that any few seeds in a row have each.
 
 import random
 
-from generate import plain, some
+from generate import plain
 from leaf import HOME, SITE
+from support.chance import some
 
 # Kind of copy, its store, and the store of its first origin.
 SHAPES = [

@@ -3,7 +3,9 @@
 import random
 
 import generate
-from generate import FILTERS, HOUR_NS, SUBJECTS, plain, some
+from generate import FILTERS, SUBJECTS, plain
+from support.chance import some
+from support.side import HOUR_NS
 
 CONSUMERS = ["C", "C", "D", "E"]
 # The stream that the libraries make for a key-value bucket.

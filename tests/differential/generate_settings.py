@@ -6,7 +6,9 @@
 import random
 
 import generate
-from generate import HOUR_NS, SUBJECTS, plain, some
+from generate import SUBJECTS, plain
+from support.chance import some
+from support.side import HOUR_NS
 
 TRANSFORMS = [
     {"src": "§.>", "dest": "t§.>"},

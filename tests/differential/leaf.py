@@ -1,7 +1,7 @@
 """A nats-server with a leaf, each with a JetStream domain: the reference for a home and a site."""
 
-import servers
 from lockstep import MAX_PAYLOAD
+from support import servers
 
 HOME, SITE = "home", "plant"
 CONFIG = """

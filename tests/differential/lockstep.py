@@ -8,12 +8,11 @@ so states are compared until they are equal or the patience is over.
 import contextlib
 import dataclasses
 import json
-import time
 import uuid
 
 import documented
-from generate import HOUR_NS
-from side import GLANCE_NS, SECOND_NS, Side, delivery, outcome, picked
+from support.polling import Late, wait_for
+from support.side import GLANCE_NS, HOUR_NS, SECOND_NS, Side, delivery, header_block, outcome, picked
 
 MAX_PAYLOAD = 1 << 20
 SHORT_NS = 100_000_000
@@ -43,11 +42,6 @@ class Delivery:
     is_latest: bool = True
     precedes_restart: bool = False
     is_refused: bool = False
-
-
-def header_block(headers, status_text=""):
-    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-    return f"NATS/1.0{status_text}\r\n{lines}\r\n".encode("latin-1") if lines or status_text else b""
 
 
 def configured(answer, keys):
@@ -109,14 +103,17 @@ class Run:
         return nats
 
     def eventually(self, about, look, is_ready=lambda _: True):
-        deadline = time.monotonic() + self.patience_s
-        while True:
-            glocal, nats = (look(side) for side in self.sides)
-            if glocal == nats and is_ready(nats):
-                return nats
-            if time.monotonic() > deadline:
-                raise Difference(about, glocal, nats)
-            time.sleep(0.01)
+        seen = []
+
+        def agree():
+            seen[:] = (look(side) for side in self.sides)
+            return seen[0] == seen[1] and is_ready(seen[1])
+
+        try:
+            wait_for(about, agree, self.patience_s)
+        except Late:
+            raise Difference(about, *seen) from None
+        return seen[1]
 
     def state_of(self, side):
         state = side.state()

@@ -10,11 +10,21 @@ import json
 import uuid
 
 import documented
-from connection import Connection
-from generate import HOUR_NS
 from generate_push import ORDERED
 from lockstep import CONSUMER_CONFIG, SHORT_NS, STREAM_CONFIG, Delivery, Run, configured
-from side import CONSUMER_STATE, STREAM_STATE, content, delivery, header, numbers, outcome, picked, status
+from support.raw_nats import Connection
+from support.side import (
+    CONSUMER_STATE,
+    HOUR_NS,
+    STREAM_STATE,
+    content,
+    delivery,
+    header,
+    numbers,
+    outcome,
+    picked,
+    status,
+)
 
 PUSH_CONFIG = (*CONSUMER_CONFIG, "deliver_subject", "deliver_group", "flow_control", "idle_heartbeat", "deliver_policy")
 IMPLIED_BY_MARKERS = {"allow_msg_ttl": True, "allow_rollup_hdrs": True}
@@ -35,7 +45,7 @@ class Listener:
     """A connection that subscribes to a deliver subject."""
 
     def __init__(self, server, subject, group=""):
-        self.connection = Connection(server)
+        self.connection = Connection.to_server(server)
         self.inbox = self.connection.subscribe(subject, group)
         self.connection.flush()
         self.taken = 0
@@ -330,7 +340,7 @@ class PushRun(Run):
             request["up_to_seq"] = self.seq(up_to_back)
 
         def ask(side):
-            inbox = side.connection.send(f"$JS.API.DIRECT.GET.{self.stream}", json.dumps(request).encode())
+            inbox = side.connection.start_request(f"$JS.API.DIRECT.GET.{self.stream}", json.dumps(request).encode())
             while not any(map(status, inbox)):
                 side.connection.read()
             return [content("", message.headers, message.payload) for message in inbox]

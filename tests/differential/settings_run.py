@@ -10,9 +10,8 @@ import contextlib
 import json
 
 import documented
-from generate import HOUR_NS
-from lockstep import STREAM_CONFIG, Run, configured, header_block
-from side import CONSUMER_STATE, content, header, numbers, outcome, picked, status
+from lockstep import STREAM_CONFIG, Run, configured
+from support.side import CONSUMER_STATE, HOUR_NS, content, header, header_block, numbers, outcome, picked, status
 
 SETTINGS = ("republish", "subject_transform", "allow_atomic", "allow_batched", "allow_msg_counter", "duplicate_window")
 GROUP_CONFIG = ("priority_policy", "priority_groups", "priority_timeout")
@@ -230,7 +229,7 @@ class SettingsRun(Run):
             publishes.append(self.compose(message, **added))
 
         def send(side):
-            inboxes = [side.connection.send(*publish) for publish in publishes]
+            inboxes = [side.connection.start_request(*publish) for publish in publishes]
             self.await_answers(side)
             return [{"to": index, **confirmation(one)} for index, inbox in enumerate(inboxes) for one in inbox]
 
@@ -342,7 +341,7 @@ class SettingsRun(Run):
         for side, observer in self.observers.items():
             pin = {"id": ["", *observer.pins()][-1]} if names_latest else {}
             subject = f"$JS.API.CONSUMER.MSG.NEXT.{self.jobs}.G"
-            observer.pulls.append(side.connection.send(subject, json.dumps(request | pin).encode()))
+            observer.pulls.append(side.connection.start_request(subject, json.dumps(request | pin).encode()))
 
     def add_job(self):
         self.same("publish", lambda side: side.publish(self.jobs, b"job", b""))

@@ -21,7 +21,9 @@ from collections.abc import Callable
 
 from device_attacks import m1, m2, m3, m4, m5
 
-from client import CREATE, INBOX, PULL, Client, ask, connect, create_stream, process, request, settings
+from stream_requests import CREATE, INBOX, PULL, ask, create_stream, request
+from support.directory import connect, process, settings
+from support.raw_nats import Connection
 
 A, B, HOME = "region-a-broker-a", "region-b-broker-b", "global-broker-g"
 BOB, BERTA = "tenantB/bob@region-a", "tenantB/berta@region-b"
@@ -72,7 +74,7 @@ def discard(client):
 
 def with_inboxes(count):
     """A session that waits for answers on many subjects."""
-    client = Client(BOB, A)
+    client = Connection.of_agent(BOB, A)
     client.send(b"".join(b"SUB _INBOX.%d.%d i%d\r\n" % (id(client), i, i) for i in range(count)))
     client.round_trip()
     return client
@@ -84,7 +86,7 @@ def arrived(client, payload, wanted, patience_s):
     count = 0
     try:
         while count < wanted:
-            count += client.next()[1] == payload
+            count += client.next().payload == payload
     except TimeoutError:
         pass
     return count
@@ -113,11 +115,11 @@ def a2(seconds=3.0, sessions=2, inboxes=8_000):
 
 def a3(seconds=3.0, sessions=2, subscriptions=20_000, burst=5_000, node=A):
     """Publishes empty messages to one session that has subscribed to their subject many times."""
-    subscriber = Client(BERTA if node == B else BOB, node)
+    subscriber = Connection.of_agent(BERTA if node == B else BOB, node)
     subscriber.send(b"".join(b"SUB fanout %d\r\n" % i for i in range(subscriptions)))
     subscriber.round_trip()
     in_background(discard, subscriber)
-    flood(seconds, [(Client(BOB, A), always(b"PUB fanout 0\r\n\r\n" * burst)) for _ in range(sessions)])
+    flood(seconds, [(Connection.of_agent(BOB, A), always(b"PUB fanout 0\r\n\r\n" * burst)) for _ in range(sessions)])
 
 
 def a5(seconds=3.0, sessions=40, depth=12):
@@ -127,7 +129,7 @@ def a5(seconds=3.0, sessions=40, depth=12):
     def burst(session):
         return b"".join(b"SUB k%d.%d%b s\r\nUNSUB s\r\n" % (session, i, deep) for i in range(2000))
 
-    flood(seconds, [(Client(BOB, A), always(burst(i))) for i in range(sessions)])
+    flood(seconds, [(Connection.of_agent(BOB, A), always(burst(i))) for i in range(sessions)])
 
 
 def a9(seconds=3.0, sessions=40):
@@ -137,7 +139,7 @@ def a9(seconds=3.0, sessions=40):
         while True:
             client.send(b"PING\r\n" * 10_000)
 
-    for client in [Client(BOB, A) for _ in range(sessions)]:
+    for client in [Connection.of_agent(BOB, A) for _ in range(sessions)]:
         in_background(discard, client)
         in_background(ping, client)
     time.sleep(seconds)
@@ -145,12 +147,12 @@ def a9(seconds=3.0, sessions=40):
 
 def a10(seconds=3.0):
     """The only subscriber of a tenant comes and goes, of which every other broker is told."""
-    flood(seconds, [(Client(BOB, A), always(b"SUB p s\r\nUNSUB s\r\n" * 3500))])
+    flood(seconds, [(Connection.of_agent(BOB, A), always(b"SUB p s\r\nUNSUB s\r\n" * 3500))])
 
 
 def a12(seconds=3.0, sessions=2, depth=16, burst=700):
     """Publishes what no filter matches, beside filters that have every combination of a word and a wildcard."""
-    subscriber = Client(BOB, A)
+    subscriber = Connection.of_agent(BOB, A)
     filters = (b".".join(words) for words in itertools.product((b"a", b"*"), repeat=depth))
     subscriber.send(b"".join(b"SUB %b.z %d\r\n" % (words, i) for i, words in enumerate(filters)))
     subscriber.round_trip()
@@ -161,7 +163,7 @@ def a12(seconds=3.0, sessions=2, depth=16, burst=700):
         for first in itertools.count(step=burst):
             yield b"".join(b"PUB %b%d 0\r\n\r\n" % (name, i) for i in range(first, first + burst))
 
-    flood(seconds, [(Client(BOB, A), bursts()) for _ in range(sessions)])
+    flood(seconds, [(Connection.of_agent(BOB, A), bursts()) for _ in range(sessions)])
 
 
 # ── Memory and connections ────────────────────────────────────────────────────
@@ -172,7 +174,7 @@ def a4(sessions=3, subscriptions=20_000):
     name, sid, kept = b"n" * 900, b"s" * 3100, []
     for _ in range(sessions):
         try:
-            kept.append(Client(BOB, A))
+            kept.append(Connection.of_agent(BOB, A))
             for i in range(0, subscriptions, 200):
                 kept[-1].send(b"".join(b"SUB _INBOX.%d.%b %07d%b\r\n" % (j, name, j, sid) for j in range(i, i + 200)))
             kept[-1].round_trip()
@@ -232,7 +234,7 @@ def a7(seconds=3.0, sessions=260, descriptors=200):
     kept = []
     try:
         for _ in range(sessions):
-            kept.append(Client(BOB, A, 3))
+            kept.append(Connection.of_agent(BOB, A, 3))
     except OSError as error:
         print(f"after {len(kept)} sessions: {error}")
     time.sleep(seconds)
@@ -245,7 +247,7 @@ def a7(seconds=3.0, sessions=260, descriptors=200):
 def a8(subscriptions=98_000, requests=4_000):
     """An honest client with many subscriptions makes requests in the old way, by a subscription that ends with its first message.
     Such a subscription counts no more when it has ended, so none is refused."""
-    client = Client(BOB, A)
+    client = Connection.of_agent(BOB, A)
     client.send(b"".join(b"SUB topic.%d t%d\r\n" % (i, i) for i in range(subscriptions)))
     client.round_trip()
     client.send(b"".join(b"SUB _INBOX.r.%d %d\r\nUNSUB %d 1\r\nPUB _INBOX.r.%d 0\r\n\r\n" % (i, i, i, i) for i in range(requests)))
@@ -260,7 +262,7 @@ def a8(subscriptions=98_000, requests=4_000):
 
 def g1(groups=300, letters=120, messages=20):
     """Many queue groups want one subject behind a bridge. Each must get every message, and so must a plain subscriber."""
-    publisher, plain, members = Client(BOB, A), Client(BERTA, B), Client(BERTA, B)
+    publisher, plain, members = Connection.of_agent(BOB, A), Connection.of_agent(BERTA, B), Connection.of_agent(BERTA, B)
     plain.send(b"SUB work 1\r\n")
     plain.round_trip()
     members.send(b"".join(b"SUB work g%0*d %d\r\n" % (letters, i, i) for i in range(groups)))
@@ -282,7 +284,7 @@ def g1(groups=300, letters=120, messages=20):
 
 def g3(groups=256):
     """Messages of an acknowledged class go on while there are many queue groups behind a bridge, and after that."""
-    plain, members = Client(BERTA, B), Client(BERTA, B)
+    plain, members = Connection.of_agent(BERTA, B), Connection.of_agent(BERTA, B)
     plain.send(b"SUB T.tenantB.ctrl.orders 1\r\n")
     plain.round_trip()
 
@@ -305,12 +307,12 @@ def g3(groups=256):
 
 def s1(seconds=3.0, sessions=2):
     """Floods the subjects that a superuser watches. It must still see every message of another tenant."""
-    watcher, honest = Client(ADMIN, A), Client(ALICE, A)
+    watcher, honest = Connection.of_agent(ADMIN, A), Connection.of_agent(ALICE, A)
     watcher.send(b"SUB T.*.live.> 1\r\n")
     watcher.round_trip()
     burst = (b"PUB x 1000\r\n" + b"y" * 1000 + b"\r\n") * 300
     for _ in range(sessions):
-        client = Client(BOB, A)
+        client = Connection.of_agent(BOB, A)
         in_background(lambda client=client: [client.send(burst) for _ in itertools.count()])
     seen = []
 
@@ -336,22 +338,22 @@ def s1(seconds=3.0, sessions=2):
 
 def j1(seconds=3.0, sessions=4):
     """Stores messages at a home behind a bridge, and pulls them without reading."""
-    puller = Client(BOB, A)
+    puller = Connection.of_agent(BOB, A)
     create_stream(puller)
     puller.send(PULL)
-    flood(seconds, [(Client(BOB, A), always(request(b"flood", b"x" * 1_000) * 500)) for _ in range(sessions)])
+    flood(seconds, [(Connection.of_agent(BOB, A), always(request(b"flood", b"x" * 1_000) * 500)) for _ in range(sessions)])
 
 
 def j2(seconds=3.0, sessions=4):
     """Creates, describes and deletes streams, whose subjects every broker with a publisher must learn."""
-    create_stream(Client(BOB, A))
+    create_stream(Connection.of_agent(BOB, A))
     burst = (request(b"$JS.API.STREAM.DELETE.flood") + CREATE + request(b"$JS.API.STREAM.INFO.flood")) * 200
-    flood(seconds, [(Client(BOB, A), always(INBOX + burst)) for _ in range(sessions)])
+    flood(seconds, [(Connection.of_agent(BOB, A), always(INBOX + burst)) for _ in range(sessions)])
 
 
-def with_crowd(subject: bytes, subscriptions: int) -> Client:
+def with_crowd(subject: bytes, subscriptions: int) -> Connection:
     """Subscribes many times at the home's broker. Returns another session, which has one subscription."""
-    crowd, witness = Client(BOB, HOME), Client(BOB, HOME)
+    crowd, witness = Connection.of_agent(BOB, HOME), Connection.of_agent(BOB, HOME)
     for client, count in ((crowd, subscriptions), (witness, 1)):
         client.send(b"".join(b"SUB %b %d\r\n" % (subject, i) for i in range(count)))
         client.round_trip()
@@ -359,7 +361,7 @@ def with_crowd(subject: bytes, subscriptions: int) -> Client:
     return witness
 
 
-def repeat_burst(seconds: float, send: Callable[[], None], witness: Client, messages: int) -> None:
+def repeat_burst(seconds: float, send: Callable[[], None], witness: Connection, messages: int) -> None:
     """Sends bursts, at least one. The witness must get each message that a burst causes."""
     witness.socket.settimeout(BURST_PATIENCE_S)
     until, bursts = time.monotonic() + seconds, 0
@@ -376,7 +378,7 @@ def repeat_burst(seconds: float, send: Callable[[], None], witness: Client, mess
 
 def j3(seconds: float = 3.0, subscriptions: int = 2_000, messages: int = 1_000) -> None:
     """Stores messages of one byte, which the stream republishes to many subscriptions."""
-    client = Client(BOB, HOME)
+    client = Connection.of_agent(BOB, HOME)
     republish = {"src": "echo", "dest": "echoed"}
     ask(client, b"STREAM.CREATE.echo", {"name": "echo", "subjects": ["echo"], "max_msgs": 10_000, "republish": republish})
     witness = with_crowd(b"echoed", subscriptions)
@@ -385,7 +387,7 @@ def j3(seconds: float = 3.0, subscriptions: int = 2_000, messages: int = 1_000) 
 
 def j4(seconds: float = 3.0, subscriptions: int = 2_000, messages: int = 1_000) -> None:
     """Ends jobs with +TERM, whose advisories have many subscriptions."""
-    client = Client(BOB, HOME, BURST_PATIENCE_S)
+    client = Connection.of_agent(BOB, HOME, BURST_PATIENCE_S)
     ask(client, b"STREAM.CREATE.jobs", {"name": "jobs", "subjects": ["jobs"], "retention": "workqueue"})
     worker = {"durable_name": "worker", "ack_policy": "explicit", "max_ack_pending": messages}
     ask(client, b"CONSUMER.CREATE.jobs.worker", {"stream_name": "jobs", "config": worker})
@@ -393,7 +395,7 @@ def j4(seconds: float = 3.0, subscriptions: int = 2_000, messages: int = 1_000) 
 
     def terminate() -> None:
         client.send(INBOX + b"PUB jobs 1\r\nx\r\n" * messages + request(b"$JS.API.CONSUMER.MSG.NEXT.jobs.worker", messages))
-        replies = [client.next()[0][3] for _ in range(messages)]
+        replies = [client.next().reply.encode() for _ in range(messages)]
         client.send(b"".join(b"PUB %b 5\r\n+TERM\r\n" % reply for reply in replies))
 
     repeat_burst(seconds, terminate, witness, messages)
@@ -403,7 +405,7 @@ def l1(seconds=3.0):
     """Opens and closes sessions, of which the broker writes into its log. The test has stopped the reader of the log."""
     opened, until = 0, time.monotonic() + seconds
     while time.monotonic() < until:
-        Client(BOB, A, 3).close()
+        Connection.of_agent(BOB, A, 3).close()
         opened += 1
     print(f"{opened} sessions opened and closed")
 

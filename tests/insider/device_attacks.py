@@ -1,14 +1,13 @@
 """Attacks over MQTT, for attacks.py. They use the encoder in tests/mqtt."""
 
 import contextlib
-import sys
 import threading
 import time
 
-import packets
-from packets import Message
-
-from client import connect, settings
+from support import packets
+from support.directory import connect, settings
+from support.packets import Message
+from support.polling import wait_for
 
 A = "region-a-broker-a"
 BOB = "tenantB/bob@region-a"
@@ -38,12 +37,8 @@ def repeat(seconds, actions):
     for number in range(len(actions)):
         threading.Thread(target=run, args=(number,), daemon=True).start()
     time.sleep(seconds)
-    patience = time.monotonic() + 60
-    while not all(rounds) and time.monotonic() < patience:
-        time.sleep(0.1)
+    wait_for("each session of the attack has got an answer", lambda: all(rounds), 60)
     print(f"{sum(rounds)} rounds")
-    if not all(rounds):
-        sys.exit("a session of the attack has got no answer")
 
 
 def bursts(data):

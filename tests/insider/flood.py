@@ -15,7 +15,8 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 
-from client import INBOX, Client, request
+from stream_requests import INBOX, request
+from support.raw_nats import Connection
 
 # Refused sessions after which a flood keeps what it has.
 REFUSALS = 5
@@ -45,7 +46,7 @@ class Flood:
         self.pong: bytes | None = b"PONG\r\n"
         self.pongs_at = time.monotonic() + SILENCE_S
         # Session of the same tenant that behaves well.
-        self.witness: Client | None = None
+        self.witness: Connection | None = None
         # Ends the connections that the end of this process does not end.
         self.goodbyes: list[Callable[[], None]] = []
 
@@ -56,8 +57,8 @@ class Flood:
         count, first = self.refused.get(what, (0, why))
         self.refused[what] = (count + 1, first)
 
-    def client(self, buffer_bytes: int | None = BUFFER_BYTES) -> Client:
-        return Client(self.options.agent, self.options.node, PATIENCE_S, buffer_bytes)
+    def client(self, buffer_bytes: int | None = BUFFER_BYTES) -> Connection:
+        return Connection.of_agent(self.options.agent, self.options.node, PATIENCE_S, buffer_bytes)
 
     def open(self, new: Callable[[], socket.socket] | None = None) -> list[socket.socket]:
         """Opens sessions until the broker refuses them, and waits for the start."""
@@ -71,7 +72,7 @@ class Flood:
         self.start()
         return self.sockets
 
-    def listen(self) -> Client:
+    def listen(self) -> Connection:
         client = self.client()
         client.send(b"SUB witness.%d 1\r\n" % os.getpid())
         client.round_trip()
@@ -83,7 +84,7 @@ class Flood:
             self.witness.send(publish(b"witness.%d" % os.getpid(), b"still here"))
             # The broker's pings would let the session wait for ever for a message that is lost.
             signal.alarm(PATIENCE_S)
-            while self.witness.next()[1] != b"still here":
+            while self.witness.next().payload != b"still here":
                 pass
             signal.alarm(0)
             self.witness.round_trip()
@@ -149,13 +150,13 @@ def publish(subject: bytes, payload: bytes, missing: int = 0) -> bytes:
     return b"PUB %s %d\r\n" % (subject, len(payload) + missing) + payload + b"\r\n" * (missing == 0)
 
 
-def ask(client: Client, requests: list[bytes]) -> int:
+def ask(client: Connection, requests: list[bytes]) -> int:
     """Returns the number of requests that have succeeded."""
     client.send(b"".join(requests))
-    return sum(b'"error"' not in client.next()[1] for _ in requests)
+    return sum(b'"error"' not in client.next().payload for _ in requests)
 
 
-def create_stream(flood: Flood, name: str) -> Client:
+def create_stream(flood: Flood, name: str) -> Connection:
     """Creates a stream for the subject of its name. Returns a session that gets answers."""
     client = flood.client(buffer_bytes=None)
     client.send(INBOX)
@@ -164,7 +165,7 @@ def create_stream(flood: Flood, name: str) -> Client:
     return client
 
 
-def create_consumer(client: Client, stream: str) -> bytes:
+def create_consumer(client: Connection, stream: str) -> bytes:
     """Creates a consumer that starts at the first message. Returns the subject of its pulls."""
     name = f"c{os.getpid()}"
     config = {"stream_name": stream, "config": {"durable_name": name, "ack_policy": "none"}}

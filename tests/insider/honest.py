@@ -19,7 +19,9 @@ import sys
 import threading
 import time
 
-from client import Client, ask
+from stream_requests import ask
+from support.raw_nats import Connection
+from support.polling import Late, wait_for
 
 RATE_PER_S = 200
 BEFORE_S = 1
@@ -39,7 +41,7 @@ class Subscriber:
     def __init__(self, agent, node):
         self.latency_ms = {}
         self.connected = False
-        self.client = Client(agent, node)
+        self.client = Connection.of_agent(agent, node)
         self.client.send(b"SUB honest.news 1\r\n")
         self.client.round_trip()
         threading.Thread(target=self.read, daemon=True).start()
@@ -47,7 +49,7 @@ class Subscriber:
     def read(self):
         try:
             while True:
-                number, due = MESSAGE.unpack(self.client.next()[1][-MESSAGE.size :])
+                number, due = MESSAGE.unpack(self.client.next().payload[-MESSAGE.size :])
                 if number == PROBE:
                     self.connected = True
                 else:
@@ -80,7 +82,7 @@ class Newcomer:
         while not self.over.wait(0.25):
             began = time.perf_counter()
             try:
-                client = Client(agent, node, PATIENCE_S)
+                client = Connection.of_agent(agent, node, PATIENCE_S)
                 client.send(b"SUB honest.other 1\r\n")
                 client.round_trip()
                 client.close()
@@ -101,7 +103,7 @@ class Publisher:
     """Publishes to the subscribers, directly or through a stream."""
 
     def __init__(self, agent: str, node: str, is_stored: bool) -> None:
-        self.client = Client(agent, node)
+        self.client = Connection.of_agent(agent, node)
         self.subject = b"honest.stored" if is_stored else b"honest.news"
         if is_stored:
             ask(self.client, b"STREAM.CREATE.honest", STREAM)
@@ -110,17 +112,17 @@ class Publisher:
         self.client.send(b"PUB %b %d\r\n%b\r\n" % (self.subject, MESSAGE.size, MESSAGE.pack(number, due)))
 
 
-def wait_until(condition, seconds):
-    until = time.perf_counter() + seconds
-    while not condition() and time.perf_counter() < until:
-        time.sleep(0.01)
-    return condition()
+def comes_true(condition, seconds):
+    try:
+        return wait_for("the condition holds", condition, seconds)
+    except Late:
+        return False
 
 
 def connected(publisher, subscribers):
     """True once a message has reached both subscribers: interest takes a moment to cross a bridge."""
     publisher.publish(PROBE, 0)
-    return wait_until(lambda: all(subscriber.connected for subscriber in subscribers), 0.1)
+    return comes_true(lambda: all(subscriber.connected for subscriber in subscribers), 0.1)
 
 
 def publish_while(goes_on, publisher, first):
@@ -137,7 +139,7 @@ def publish_while(goes_on, publisher, first):
 def measure(options):
     near, far = Subscriber("tenantA/alice@region-a", options.at), Subscriber("tenantA/anna@region-b", options.beyond)
     publisher = Publisher("tenantA/alice@region-a", options.at, options.stored)
-    if not wait_until(lambda: connected(publisher, (near, far)), 2 * PATIENCE_S):
+    if not comes_true(lambda: connected(publisher, (near, far)), 2 * PATIENCE_S):
         sys.exit("no message crosses the bridge")
     began = time.monotonic()
     first = publish_while(lambda: time.monotonic() < began + BEFORE_S, publisher, PROBE + 1)
@@ -149,7 +151,7 @@ def measure(options):
     end = publish_while(lambda: time.monotonic() < ended + AFTER_S, publisher, end)
     newcomer.end()
     sent = end - PROBE - 1
-    wait_until(lambda: len(near.latency_ms) + len(far.latency_ms) == 2 * sent, PATIENCE_S)
+    comes_true(lambda: len(near.latency_ms) + len(far.latency_ms) == 2 * sent, PATIENCE_S)
     lost = 2 * sent - len(near.latency_ms) - len(far.latency_ms)
     print(*(f"{ms:.1f}" for ms in (*near.figures(first), *far.figures(first), newcomer.slowest_ms)), sent, lost)
     return command.returncode

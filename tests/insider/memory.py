@@ -20,8 +20,9 @@ from flood import (
     main,
     publish,
 )
-
-from client import CREATE, Client, connect, dial, request, settings
+from stream_requests import CREATE, request
+from support.directory import connect, dial, settings
+from support.raw_nats import Connection
 
 
 def idle(flood: Flood) -> None:
@@ -64,8 +65,7 @@ def websockets(flood: Flood) -> None:
         return bytes([first]) + length + bytes(4) + data
 
     def upgraded() -> socket.socket:
-        client = Client.__new__(Client)
-        client.socket, client.unread = connect(flood.options.agent, port, PATIENCE_S, BUFFER_BYTES), b""
+        client = Connection(connect(flood.options.agent, port, PATIENCE_S, BUFFER_BYTES))
         client.send(
             b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
             b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
@@ -154,7 +154,7 @@ def bursts(flood: Flood) -> None:
         # The broker's pings would let the reader wait for ever for a last message that is lost.
         signal.alarm(PATIENCE_S)
         for number in numbers:
-            if not reader.next()[1].startswith(number):
+            if not reader.next().payload.startswith(number):
                 raise OSError("the reader has lost a message")
         signal.alarm(0)
 

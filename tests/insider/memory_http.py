@@ -6,8 +6,8 @@ import json
 import socket
 
 from flood import BUFFER_BYTES, PATIENCE_S, Flood, ask, create_consumer, create_stream, main, publish
-
-from client import connect, credentials, request, settings
+from stream_requests import request
+from support.directory import connect, credentials, settings
 
 
 def message(method: str, path: str, body: bytes = b"", missing: int = 0) -> bytes:

@@ -4,11 +4,10 @@
 import os
 import socket
 
-import packets
 from flood import BUFFER_BYTES, PATIENCE_S, Flood, main
-from packets import Message
-
-from client import connect, settings
+from support import packets
+from support.directory import connect, settings
+from support.packets import Message
 
 # Time for which the sessions of a flood stay parked, in seconds. Nobody comes back for them.
 EXPIRY = {"session_expiry": 20}

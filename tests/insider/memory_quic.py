@@ -14,8 +14,7 @@ from aioquic.quic.connection import QuicConnection
 from aioquic.quic.events import ConnectionTerminated, StreamDataReceived
 from aioquic.quic.rangeset import RangeSet
 from flood import HANDSHAKES, PATIENCE_S, STRANGER, Flood, main, publish
-
-from client import MESH, settings
+from support.directory import DIRECTORY, settings
 
 # Frames of the native protocol (docs/PROTOCOL.md).
 HELLO = bytes.fromhex("0e000000 01000000 020102 05 03636c69 01 01")
@@ -33,7 +32,7 @@ class Connection:
     def __init__(self, flood: Flood, source: str) -> None:
         options = QuicConfiguration(alpn_protocols=["glocal/1"], verify_mode=ssl.CERT_NONE)
         if source != STRANGER:
-            certificate = f"{MESH}/agents/{flood.options.agent}"
+            certificate = f"{DIRECTORY}/agents/{flood.options.agent}"
             options.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
         self.flood = flood
         self.broker = ("127.0.0.1", settings(flood.options.node)["quic_port"])

@@ -17,7 +17,7 @@ from aioquic.asyncio.client import connect
 from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.events import ConnectionTerminated, StreamDataReceived
-from client import MESH, settings
+from support.directory import DIRECTORY, settings
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
 FABRIC, THIEF, GLOBAL, EDGE = "two-region", "region-a/broker-a", "global-broker-g", "global-region-a"
-STOLEN = MESH / "nodes" / "region-a-broker-a"
+STOLEN = DIRECTORY / "nodes" / "region-a-broker-a"
 TENANTS = ("cresco-system", "tenantA", "tenantB")
 SLICE_BYTES, HANDLES, LIVE = 16_384, 65_536, 0
 

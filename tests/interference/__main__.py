@@ -15,11 +15,11 @@ import steps
 import world
 from actor import Actor, is_refused, summary
 from compare import View, answers_of, difference, heard_by_actor
-from others import Others, until
+from others import Others
 from sessions import Message, Messaging, Nats, json_of
+from support.directory import DIRECTORY
+from support.polling import wait_for
 from world import BROKERS, SECRETS, UNDISTURBED, author_of, tenant_of
-
-from client import MESH
 
 # A rule takes this subject from the agents at the end.
 WITHDRAWN = "shared.open.withdrawn"
@@ -135,19 +135,19 @@ def withdraw_right(cases):
     sessions = [Nats(f"{case.others[0].tenant}/{world.ACTOR}@site", "home", "last") for case in cases]
     for session in sessions:
         session.request(Message(WITHDRAWN, "actor", {"Nats-Batch-Id": "last", "Nats-Batch-Sequence": "1"}))
-    plan = MESH / "fabric.toml"
+    plan = DIRECTORY / "fabric.toml"
     rules = (world.rule(case.others[0].tenant, "deny", "write", WITHDRAWN) for case in cases)
     plan.write_text(plan.read_text() + "".join(rules))
-    glocal("fabric", "apply", plan, "--out", MESH)
+    glocal("fabric", "apply", plan, "--out", DIRECTORY)
     for node in BROKERS.values():
-        glocal("reload", "--state-dir", MESH / "nodes" / node / "state")
+        glocal("reload", "--state-dir", DIRECTORY / "nodes" / node / "state")
     for case, session in zip(cases, sessions, strict=True):
 
         def is_denied(session=session):
             session.start(Message(WITHDRAWN, headers={"Nats-Expected-Stream": "none"}))
             return session.flush()
 
-        until("the rule has its effect", is_denied)
+        wait_for("the rule has its effect", is_denied)
         commit = {"Nats-Batch-Id": "last", "Nats-Batch-Sequence": "2", "Nats-Batch-Commit": "1"}
         (answer,) = session.request(Message("shared.open.a", "actor", commit))
         if "error" not in json_of(answer.payload):

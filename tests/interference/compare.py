@@ -4,8 +4,8 @@ import base64
 import json
 import re
 
-from packets import Reader
 from sessions import Message
+from support.packets import Reader
 from world import ACTOR, UNDISTURBED, matches_any
 
 # Texts that differ between any two runs: the tenant, times, the numbers of deliveries, and names that the store invents.

@@ -2,10 +2,10 @@
 
 import itertools
 import json
-import time
 
-from generate import HOUR_NS
-from sessions import PATIENCE_S, REQUEST, Message, Mqtt, Nats, json_of
+from sessions import REQUEST, Message, Mqtt, Nats, json_of
+from support.polling import wait_for
+from support.side import HOUR_NS
 from vocabulary import DELIVER_SUBJECT, FUTURE, PAST
 from world import BROKERS, CONSUMERS, LATER_STREAMS, OWN_STREAMS, RETAINED_STREAM, STREAMS
 
@@ -14,14 +14,6 @@ SERVICE = "door.open"
 WATCHED = [SERVICE, "door.secret", "orders.>", "shared.>", "news.>", "ticker.>", "secret.>", "later.>"]
 # No stream has this name, so the store answers a fence without storing it.
 UNSTORED = {"Nats-Expected-Stream": "none"}
-
-
-def until(what, condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited in vain until {what}")
-        time.sleep(0.01)
 
 
 class Others:
@@ -42,7 +34,7 @@ class Others:
         self.has_retained = False
 
         for store, config in STREAMS:
-            until(f"{store} makes {config}", lambda store=store, config=config: "config" in self.create(store, config))
+            wait_for(f"{store} makes {config}", lambda store=store, config=config: "config" in self.create(store, config))
         for stream, config in CONSUMERS:
             config = {**config, "ack_policy": "explicit", "ack_wait": HOUR_NS}
             self.api("home", f"CONSUMER.CREATE.{stream}.{config['durable_name']}", {"config": config})
@@ -89,7 +81,7 @@ class Others:
                 session.flush()
             return all(any(has_all(session) for has_all in sent) for session in sessions)
 
-        until("both brokers know all subscriptions", have_arrived)
+        wait_for("both brokers know all subscriptions", have_arrived)
 
     def message(self, subject, headers=None):
         """`?` stands for the token of the secrets. Only a message with that token, or a counter, has secret contents."""
@@ -210,7 +202,7 @@ class Background:
             elif name.startswith("CONSUMER.") and "deliver_subject" in message.payload:
                 self.pushes.add((store, *name.replace("DURABLE.", "").split(".")[2:4]))
             elif PAST in message.headers.get("Nats-Schedule", ""):
-                until("the schedule has run", self.have_schedules_run)
+                wait_for("the schedule has run", self.have_schedules_run)
         self.settle()
 
     def have_schedules_run(self):
@@ -234,10 +226,7 @@ class Background:
             self.due = due
             return False
 
-        try:
-            until("the stores are idle", is_quiet)
-        except TimeoutError as error:
-            raise TimeoutError(f"{error}: {self.due}") from None
+        wait_for(lambda: f"the stores are idle: {self.due}", is_quiet)
         self.active -= set(more)
 
     def stream_state(self, store, name, due):

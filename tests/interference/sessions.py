@@ -11,12 +11,11 @@ import struct
 import time
 import urllib.parse
 
-import packets
-from connection import Connection
-from servers import Server
+from support import packets
+from support.directory import DIRECTORY, connect, settings
+from support.raw_nats import Connection, Refusal
+from support.servers import Server
 from world import BROKERS
-
-from client import MESH, connect, settings
 
 # Only a broker that has stopped answering takes this long.
 PATIENCE_S = 60
@@ -122,9 +121,9 @@ class Messaging:
 
 class Nats(Messaging):
     def __init__(self, agent, store, label):
-        stem = MESH / "agents" / agent
+        stem = DIRECTORY / "agents" / agent
         identity = ["--ca", stem.with_name("root.pem"), "--cert", f"{stem}.pem", "--key", f"{stem}.key"]
-        self.connection = Connection(
+        self.connection = Connection.to_server(
             Server(store, f"tls://127.0.0.1:{settings(BROKERS[store])['nats_port']}", identity)
         )
         self.socket = self.connection.socket
@@ -160,7 +159,7 @@ class Nats(Messaging):
         """Reads one line with its message. Returns true for a pong."""
         try:
             self.connection.read()
-        except RuntimeError as refusal:
+        except Refusal as refusal:
             self.refusals.append(str(refusal))
         for sid, inbox in enumerate(self.connection.inboxes):
             if inbox:

@@ -12,8 +12,9 @@ import re
 import struct
 
 import vocabulary as words
-from generate import HOUR_NS, some
 from sessions import Message, encode_headers
+from support.chance import some
+from support.side import HOUR_NS
 from vocabulary import CLAIMS, DISGUISED, FILTERS, FORBIDDEN, HEADERS, OWN, PAST, RETAINED, SUBJECTS, TARGETS, WRITABLE
 from world import BROKERS, NAMES, OWN_STREAMS, origin
 

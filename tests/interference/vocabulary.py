@@ -4,7 +4,7 @@ tests/it/tidy/vocabulary.rs fails if the sources have one that is not here. Time
 A run replaces `(own)` and `(stolen)` by the reply subjects of the actor's last delivery and of the job that the others work on.
 """
 
-from generate import HOUR_NS
+from support.side import HOUR_NS
 from world import BOTH, NAMES, OWN_STREAMS, PRIVATE, READ_ONLY, RETAINED_PREFIX, WRITE_ONLY
 
 PAST, FUTURE = "2020-01-01T00:00:00Z", "2200-01-01T00:00:00Z"

@@ -10,6 +10,7 @@ import ssl
 import sys
 
 import nats
+from support.polling import until
 
 CLIENTS = 10
 # A backstop for a busy machine, in seconds.
@@ -20,11 +21,6 @@ async def ignore(_error):
     """A client reports each broker that refuses it."""
 
 
-async def until(condition):
-    while not condition():
-        await asyncio.sleep(0.05)
-
-
 async def main(server, root, certificate, key):
     tls = ssl.create_default_context(cafile=root)
     tls.load_cert_chain(certificate, key)
@@ -32,13 +28,13 @@ async def main(server, root, certificate, key):
     clients = [await nats.connect(server, **options) for _ in range(CLIENTS)]
     subscriptions = [await client.subscribe(f"moved.{number}") for number, client in enumerate(clients)]
     relay = clients[0].connected_url.port
-    await asyncio.wait_for(until(lambda: all(client.discovered_servers for client in clients)), TIMEOUT_S)
+    await until("all clients know other brokers", lambda: all(client.discovered_servers for client in clients), TIMEOUT_S)
     print("ready", flush=True)
 
     def has_left(client):
         return client.is_closed or (client.is_connected and client.connected_url.port != relay)
 
-    await asyncio.wait_for(until(lambda: all(map(has_left, clients))), TIMEOUT_S)
+    await until("all clients have left", lambda: all(map(has_left, clients)), TIMEOUT_S)
     errors = [client.last_error for client in clients if client.is_closed]
     assert not errors, f"{len(errors)} of {CLIENTS} clients gave up: {errors[0]}"
     for client, subscription in zip(clients, subscriptions, strict=True):

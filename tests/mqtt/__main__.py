@@ -17,8 +17,8 @@ import programs
 import small_devices
 import stored
 import wills
-from brokers import Fabric
-from checks import check
+from plan import planned_fabric
+from support.checks import check
 
 # These checks run at the same time. The others change the fabric, or need it for themselves.
 TOGETHER = [*programs.ALL, *neighbours.ALL, *guards.ALL, *small_devices.ALL]
@@ -31,7 +31,7 @@ async def main():
     parser.add_argument("--only", type=lambda text: text.split(","))
     arguments = parser.parse_args()
     seed = int(os.environ["TEST_SEED"])
-    fabric = Fabric()
+    fabric = planned_fabric()
     alone = {
         differential.like_mosquitto: [range(seed, seed + arguments.sequences)],
         small_devices.small_libraries: [],
@@ -48,6 +48,7 @@ async def main():
         parser.error(f"unknown checks: {', '.join(unknown)}; there are {', '.join(known)}")
 
     await fabric.start()
+    await fabric.settle()
     results = await asyncio.gather(*(check(function, fabric) for function in TOGETHER if function.__name__ in wanted))
     for function, more in alone.items():
         if function.__name__ in wanted:

@@ -15,9 +15,10 @@ import ssl
 import struct
 import time
 
-import packets
+from support import packets
 
 PAYLOAD_BYTES = 256
+SENSORS, READING_BYTES, READINGS_PER_SECOND = 100, 100, 500
 # Messages of all pairs that may be on their way. No broker drops any then.
 WINDOW = 2000
 PATIENCE_SECONDS = 60
@@ -29,6 +30,12 @@ def cpu_seconds(pid):
     """Returns the processor time of all threads of a process, also of those that have ended."""
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def scheduled(pid):
+    """Returns the nanoseconds that the threads of a process have run, and how often they got a core."""
+    threads = [path.read_text().split() for path in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat")]
+    return sum(int(fields[0]) for fields in threads), sum(int(fields[2]) for fields in threads)
 
 
 def resident_kib(pid):
@@ -152,6 +159,34 @@ def messages(options):
     print(f"{(cpu_seconds(options.pid) - cpu) * 1e6 / count:.3f} {count / (time.monotonic() - began):.0f}")
 
 
+def singles(options):
+    """Devices send one message each, in turns and at a steady rate. Prints the microseconds and the wake-ups of a message."""
+    tls = tls_of(options)
+    subscriber = connected(options, tls, "server", "readings/+", options.qos)
+    sensors = [connected(options, tls, f"sensor{number}") for number in range(SENSORS)]
+    messages = [packets.Message(f"readings/{number:03}", bytes(READING_BYTES), options.qos) for number in range(SENSORS)]
+    readings = [packets.publish(4, message, 1) for message in messages]
+
+    def send(count):
+        began = time.monotonic()
+        for number in range(count):
+            time.sleep(max(0, began + number / READINGS_PER_SECOND - time.monotonic()))
+            sensor, reading = sensors[number % SENSORS], readings[number % SENSORS]
+            exchange(sensor, reading, packets.answer(packets.PUBACK, 1) if options.qos else b"")
+            delivered = subscriber.recv(len(reading))
+            if len(delivered) != len(reading):
+                raise ConnectionError(f"the broker has sent {delivered!r}")
+            if options.qos:
+                subscriber.sendall(b"\x40\2" + delivered[-READING_BYTES - 2 : -READING_BYTES])
+
+    send(READINGS_PER_SECOND)
+    count = options.seconds * READINGS_PER_SECOND
+    nanos_before, wakes_before = scheduled(options.pid)
+    send(count)
+    nanos, wakes = scheduled(options.pid)
+    print(f"{(nanos - nanos_before) / 1000 / count:.1f} {(wakes - wakes_before) / count:.2f}")
+
+
 def crowd(options, numbers, barrier):
     """Connects these devices, each with a subscription; then drops all and connects them again."""
     tls = tls_of(options)
@@ -209,7 +244,7 @@ def absent(options):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=["messages", "devices", "absent"])
+    parser.add_argument("part", choices=["messages", "singles", "devices", "absent"])
     for name in ("root", "cert", "key"):
         parser.add_argument(f"--{name}", required=True)
     for name in ("port", "pid", "seconds", "devices", "topics"):
@@ -221,7 +256,7 @@ def main():
     parser.add_argument("--persistent", action="store_true", help="the subscribers have persistent sessions")
     options = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    {"messages": messages, "devices": devices, "absent": absent}[options.part](options)
+    {"messages": messages, "singles": singles, "devices": devices, "absent": absent}[options.part](options)
 
 
 if __name__ == "__main__":

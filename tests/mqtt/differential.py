@@ -11,10 +11,12 @@ import dataclasses
 import json
 import random
 
-from brokers import IS_STORED, mosquitto
-from mesh import PATIENCE_SECONDS, Violation, require, until
-from packets import Message
 from paho.mqtt.client import topic_matches_sub
+from plan import IS_STORED
+from support.mosquitto import mosquitto
+from support.packets import Message
+from support.polling import PATIENCE_SECONDS, until
+from support.verdicts import Violation, require
 
 STEPS = 80
 CLIENTS = 4

@@ -3,10 +3,10 @@
 import asyncio
 import json
 
-from brokers import same
-from mesh import Violation, require, until
-from packets import Message
 from stored import has_crossed, kill_and_start
+from support.packets import Message
+from support.polling import until
+from support.verdicts import Violation, require, same
 
 # Reason code of MQTT 5.
 ADMINISTRATIVE_ACTION = 0x98

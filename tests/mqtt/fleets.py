@@ -3,10 +3,10 @@
 import asyncio
 import json
 
-from brokers import same
 from guards import NOT_AUTHORIZED
-from mesh import PATIENCE_SECONDS, require
-from packets import Message
+from support.packets import Message
+from support.polling import PATIENCE_SECONDS
+from support.verdicts import require, same
 
 # The plan lets `press-*` write `readings/{agent}`, and read `orders/{agent}`, `plans/+/{agent}` and `plans/all/#`.
 OWN = ["orders/press-1", "plans/a/press-1", "plans/all", "plans/all/press-1", "plans/all/press-2"]

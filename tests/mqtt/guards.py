@@ -6,12 +6,14 @@ import ssl
 import time
 
 import nats
-import packets
-from brokers import files_of, same, tls_of
-from device import Closed, Device
-from mesh import require, run, until
 from neighbours import require_unanswered
-from packets import CONNACK, PINGREQ, PUBLISH, SUBSCRIBE, Message, packet, sized
+from support import packets
+from support.commands import run
+from support.device import Closed, Device
+from support.directory import files_of, tls_of
+from support.packets import CONNACK, PINGREQ, PUBLISH, SUBSCRIBE, Message, packet, sized
+from support.polling import until
+from support.verdicts import require, same
 
 MALFORMED, PROTOCOL_ERROR, NOT_AUTHORIZED, TOPIC_INVALID, ALIAS_INVALID, TOO_LARGE = 0x81, 0x82, 0x87, 0x90, 0x94, 0x95
 

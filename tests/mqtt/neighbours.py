@@ -3,10 +3,10 @@
 import asyncio
 import base64
 
-from brokers import same
-from device import Closed
-from mesh import PATIENCE_SECONDS, require, until
-from packets import Message
+from support.device import Closed
+from support.packets import Message
+from support.polling import PATIENCE_SECONDS, until
+from support.verdicts import require, same
 
 # Topics with their names.
 NAMES = {

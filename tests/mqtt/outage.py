@@ -4,9 +4,10 @@ import asyncio
 import time
 
 import paho.mqtt.client as paho
-from api import origin
-from brokers import files_of
-from mesh import require, until
+from support.api import origin
+from support.directory import files_of
+from support.polling import until
+from support.verdicts import require
 
 # Readings that wait for their answer at any time, so that each fault strikes some.
 UNANSWERED = 10

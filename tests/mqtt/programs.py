@@ -6,9 +6,12 @@ import queue
 import subprocess
 
 import paho.mqtt.client as paho
-from brokers import files_of, mosquitto, running, same
-from mesh import PATIENCE_SECONDS, REPO, require, run
-from packets import Message
+from support.commands import REPO, run, running
+from support.directory import files_of
+from support.mosquitto import mosquitto
+from support.packets import Message
+from support.polling import PATIENCE_SECONDS
+from support.verdicts import require, same
 
 
 def options_of(broker, agent="acme/press"):

@@ -21,6 +21,7 @@ import time
 from urllib.parse import urlsplit
 
 import paho.mqtt.client as paho
+from support.polling import until
 
 PATIENCE = 30
 CHECKS_BOUNDS = os.environ.get("CHECK_BOUNDS") != "0"
@@ -231,9 +232,7 @@ async def hold(logins, url, pid):
     connected = set()
 
     async def count_becomes(count):
-        async with asyncio.timeout(300):
-            while len(connected) != count:
-                await asyncio.sleep(0.02)
+        await until(f"{count} devices are connected", lambda: len(connected) == count, 300)
 
     devices = [asyncio.create_task(stay(url, login, connected)) for login in logins]
     await count_becomes(len(logins))

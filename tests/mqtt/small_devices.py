@@ -6,12 +6,14 @@ import contextlib
 import pathlib
 import re
 
-import packets
-from brokers import files_of, same, tls_of
-from device import Device
-from mesh import DIRECTORY, Violation, require, run, until
-from packets import CONNACK, Message, packet, sized
 from programs import options_of
+from support import packets
+from support.commands import run
+from support.device import Device
+from support.directory import DIRECTORY, files_of, tls_of
+from support.packets import CONNACK, Message, packet, sized
+from support.polling import until
+from support.verdicts import Violation, require, same
 
 SOURCES = pathlib.Path(__file__).with_name("small")
 BUILT = DIRECTORY / "small"

@@ -2,9 +2,11 @@
 
 import asyncio
 
-from brokers import files_of, same
-from mesh import DIRECTORY, require, run, until
-from packets import Message
+from support.commands import run
+from support.directory import DIRECTORY, files_of
+from support.packets import Message
+from support.polling import until
+from support.verdicts import require, same
 
 # Lines in the plan of the tenants `late` and `busy`.
 IN_MEMORY = 'mqtt = { stored = false, session_expiry = "1 day" }'

@@ -17,6 +17,7 @@ import sys
 
 import nats
 import paho.mqtt.client as paho
+from support.polling import until
 
 COUNT = 30
 own = collections.Counter()
@@ -33,12 +34,6 @@ def count(kind, payload):
 
 def payloads():
     return [chance.randbytes(chance.choice([0, 1, 100, 3000, 20_000])) for _ in range(COUNT)]
-
-
-async def until(holds):
-    async with asyncio.timeout(120):
-        while not holds():
-            await asyncio.sleep(0.02)
 
 
 async def ignore(_error):
@@ -111,13 +106,13 @@ async def main():
     device, answers = await asyncio.to_thread(connect_mqtt, ports[1], by_mqtt)
     await asyncio.sleep(1)
     await asyncio.to_thread(publish_by_mqtt_and_http, device, answers)
-    await until(lambda: len(by_nats) == own["accepted_messages"])
+    await until("all messages have come", lambda: len(by_nats) == own["accepted_messages"])
     # A refused publish of NATS has no answer of its own, so the client counts the echoes.
     for payload in payloads():
         await client.publish("t.nats", payload)
     await asyncio.sleep(1.5)
     await client.publish("t.last", b"")
-    await until(lambda: by_nats[-1].subject == "t.last" and len(by_mqtt) == len(by_nats))
+    await until("the last message has come", lambda: by_nats[-1].subject == "t.last" and len(by_mqtt) == len(by_nats))
     echoes = [message.data for message in by_nats if message.subject in ("t.nats", "t.last")]
     own["refused"] += COUNT + 1 - len(echoes)
     for payload in echoes:

@@ -3,8 +3,9 @@
 import asyncio
 import os
 
-from brokers import IS_STORED, same
-from packets import Message
+from plan import IS_STORED
+from support.packets import Message
+from support.verdicts import same
 
 ROUNDS = 5
 

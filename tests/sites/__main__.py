@@ -10,8 +10,10 @@ import time
 
 import faults
 from history import Allowance, Load
-from mesh import Violation
-from stores import Fabric
+from support.broker import Broker
+from support.directory import DIRECTORY
+from support.fabric import Fabric
+from support.verdicts import Violation
 
 
 def chosen_names(fabric, chance):
@@ -41,7 +43,8 @@ async def strike(fabric, load, name, site):
 
 async def main():
     chance = random.Random(os.environ["TEST_SEED"])
-    fabric = Fabric()
+    hubs = [Broker(name, "home") for name in ("hub", "standby") if (DIRECTORY / f"nodes/site-{name}").exists()]
+    fabric = Fabric([*hubs, Broker("plant", "plant"), Broker("mill", "mill")])
     names = chosen_names(fabric, chance)
     load = Load(fabric, chance)
     await fabric.start()

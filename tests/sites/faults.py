@@ -6,9 +6,10 @@ import functools
 import json
 
 import programs
-from api import origin
 from history import QUEUE, Allowance
-from mesh import require, until
+from support.api import origin
+from support.polling import until
+from support.verdicts import require
 
 
 @contextlib.asynccontextmanager

@@ -12,9 +12,10 @@ import dataclasses
 import itertools
 import json
 
-from api import OUTAGES, REQUEST_SECONDS, UNAVAILABLE, Api, origin, seq_of
-from mesh import Violation, require, until
-from stores import connect
+from support.api import OUTAGES, REQUEST_SECONDS, UNAVAILABLE, Api, origin, seq_of
+from support.broker import connect
+from support.polling import until
+from support.verdicts import Violation, require
 
 LOG, QUEUE, BUCKET = "readings", "jobs", "KV_config"
 QUOTA_FULL = 10002

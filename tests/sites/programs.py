@@ -12,9 +12,11 @@ import sys
 import time
 
 import nats
-from api import origin
-from mesh import REPO, require, until
-from stores import AGENT, ROOT
+from support.api import origin
+from support.commands import REPO
+from support.directory import files_of
+from support.polling import until
+from support.verdicts import require
 
 COMMANDS = {
     "nats-py": [sys.executable, "-B", REPO / "tests/clients/python/at_site.py"],
@@ -106,7 +108,7 @@ async def running(load, site):
         await streams.create_object_store("own")
     await load.put("mode", b"before")
     await load.check_mirrors()
-    arguments = [site.url, ROOT, f"{AGENT}.pem", f"{AGENT}.key", site.domain]
+    arguments = [site.url, *files_of("acme/app"), site.domain]
     programs = []
     try:
         for name, command in COMMANDS.items():

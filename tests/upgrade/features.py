@@ -5,7 +5,8 @@ tests/it/samples/features.rs checks that each one goes on. The agent `nina` has 
 
 import json
 
-from mesh import EAST, copies_of, wait_for
+from mesh import EAST, copies_of
+from support.polling import wait_for
 
 SITE = "plant"
 # The schedules of this stream never rest, so its state is not recorded.

@@ -4,8 +4,10 @@ import json
 import tempfile
 from pathlib import Path
 
-from mesh import Mesh, shell, wait_for
+from mesh import Mesh
 from sample_keys import key_text, kinds_of_keys, save, write_keys, write_secret
+from support.commands import shell
+from support.polling import wait_for
 
 HQ = "hq"
 B1 = "b1"

@@ -27,10 +27,12 @@ from contents import (
 )
 from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
-from mesh import BROKERS, EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, shell, wait_for
+from mesh import BROKERS, EAST, HUB, SAMPLES, WEST, Mesh
 from rekeyed import make_rekey_sample
 from sample_keys import kinds_of_keys, save, write_keys
 from sessions import Sessions, publish_in_cut, subscribe_for_cut
+from support.commands import REPO, shell
+from support.polling import wait_for
 
 # Contexts contain absolute paths, so the directory has a plain name.
 DIRECTORY = Path("/tmp/glocal-sample")
@@ -343,7 +345,7 @@ def make_cell_sample(binary, sample, readings):
 def save_frames(commit, sample):
     """Copies the example bytes, which the tests of the release compared with its encoders."""
     for name, source in [("frames.txt", "src/wire/golden/v1.txt"), ("nats.txt", "src/wire/nats/golden.txt")]:
-        shown = subprocess.run(["git", "show", f"{commit}:{source}"], cwd=REPOSITORY, capture_output=True, check=True)
+        shown = subprocess.run(["git", "show", f"{commit}:{source}"], cwd=REPO, capture_output=True, check=True)
         (sample / name).write_bytes(shown.stdout)
 
 

@@ -4,13 +4,14 @@ import json
 import os
 import signal
 import subprocess
-import time
 import tomllib
 import urllib.request
 from pathlib import Path
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-SAMPLES = REPOSITORY / "tests" / "samples"
+from support.commands import REPO, shell
+from support.polling import wait_for
+
+SAMPLES = REPO / "tests" / "samples"
 DEADLINE_S = 90
 
 HUB = "global-hub"
@@ -36,26 +37,9 @@ def releases():
     return (SAMPLES / "releases.txt").read_text().split()
 
 
-def wait_for(what, condition):
-    """Polls until the condition has a true result, and returns it."""
-    deadline = time.monotonic() + DEADLINE_S
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {DEADLINE_S} s: {what}")
-        time.sleep(0.05)
-    return result
-
-
 def copies_of(stream):
     """Returns the sources or the mirror in the information about a stream."""
     return [stream["mirror"]] if "mirror" in stream else stream.get("sources", [])
-
-
-def shell(script, *arguments):
-    """Runs a script with the helpers in run/, and returns its output."""
-    script = f"set -eo pipefail; source run/lib.sh; source run/join-lib.sh; source run/postgres-lib.sh; {script}"
-    command = ["bash", "-c", script, "bash", *map(str, arguments)]
-    return subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 def plan_with_free_ports(release):

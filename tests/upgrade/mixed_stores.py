@@ -8,8 +8,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from mesh import EAST, HUB, Mesh, shell, wait_for
+from mesh import EAST, HUB, Mesh
 from mqtt_client import Device, await_subscriptions
+from support.commands import shell
+from support.polling import wait_for
 
 OTHER = {HUB: EAST, EAST: HUB}
 # Messages of each store in each step. They compress well, so the stores also read each other's compressed batches.

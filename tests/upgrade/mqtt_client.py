@@ -3,14 +3,12 @@
 import select
 import socket
 import ssl
-import sys
 import time
 
-from mesh import DEADLINE_S, REPOSITORY, wait_for
-
-sys.path.append(str(REPOSITORY / "tests" / "mqtt"))
-import packets
-from packets import CONNACK, DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, Message
+from mesh import DEADLINE_S
+from support import packets
+from support.packets import CONNACK, DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, Message
+from support.polling import wait_for
 
 
 class Device:

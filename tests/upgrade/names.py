@@ -13,9 +13,11 @@ import tomllib
 from pathlib import Path
 
 from documents import fields_of_output, metrics
-from mesh import EAST, HUB, REPOSITORY, SAMPLES, WEST, Mesh, plan_with_free_ports, releases, wait_for
+from mesh import EAST, HUB, SAMPLES, WEST, Mesh, plan_with_free_ports, releases
 from mqtt_client import Device
 from routes import names_of_http, names_of_joined
+from support.commands import REPO
+from support.polling import wait_for
 
 ALICE = "--context alice"
 ALICE_PEM = "agents/acme/alice@east.pem"
@@ -278,7 +280,7 @@ def is_kept(name, today):
 
 
 def check(binary, with_slow):
-    today = collect(binary, REPOSITORY, releases()[-1], with_slow)
+    today = collect(binary, REPO, releases()[-1], with_slow)
     missing = []
     for release in releases():
         saved = (SAMPLES / release / "names.txt").read_text().splitlines()

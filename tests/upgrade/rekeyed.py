@@ -17,8 +17,8 @@ import tomllib
 from pathlib import Path
 
 from joined import B1, HQ, WithSampleKeys, keys_of_controller
-from mesh import wait_for
 from sample_keys import key_text, save, write_keys
+from support.polling import wait_for
 
 B2 = "b2"
 PORTS = {HQ: 31540, B1: 31550, B2: 31560}

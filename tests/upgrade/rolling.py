@@ -12,9 +12,10 @@ from pathlib import Path
 
 from contents import LARGE, QUESTIONS, QUESTIONS_OF_BUCKETS, fill_buckets, fill_streams
 from joined import B1, HQ
-from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports, wait_for
+from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports
 from rolling_cell import upgrade_cell
 from rolling_joined import upgrade_joined
+from support.polling import wait_for
 from traffic import Copies, Jobs, Messages
 
 # The first step makes a new broker dial an old one, and the second step an old broker dial a new one.

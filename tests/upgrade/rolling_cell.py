@@ -1,6 +1,8 @@
 """Upgrades the brokers of a cell, which take the database over from each other in both directions."""
 
-from mesh import EAST, WEST, Mesh, shell, wait_for
+from mesh import EAST, WEST, Mesh
+from support.commands import shell
+from support.polling import wait_for
 from traffic import Jobs
 
 SECOND = "east-second"

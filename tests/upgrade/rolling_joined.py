@@ -1,7 +1,7 @@
 """Upgrades a controller and a joined broker. At each step, commands of both releases join, renew and revoke."""
 
 from joined import B1, HQ, Joined, free_broker_ports
-from mesh import wait_for
+from support.polling import wait_for
 
 
 def join_renew_and_revoke(joined, tool, binary, token, name):

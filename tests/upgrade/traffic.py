@@ -4,7 +4,7 @@ import json
 import threading
 from collections import Counter
 
-from mesh import wait_for
+from support.polling import wait_for
 
 
 class Loop:

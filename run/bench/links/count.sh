@@ -21,11 +21,22 @@ temporary_hosts bytes
 trap 'end_children "${CHILDREN[@]}"; end_hosts >&2' EXIT
 trap 'exit 130' INT TERM
 
-has_bridge() { on right edges --json | jq --exit-status '.edges[0].state == "up"'; }
+has_bridge() { on "${1:-right}" edges --json | jq --exit-status '.edges[0].state == "up"'; }
+
+# start_more_ships FLAG…: further brokers on the right, each with an edge of its own. traffic.py knows their ports.
+start_more_ships() {
+    local number ports
+    for number in 2 3 4 5; do
+        ports=(--port $((32000 + 100 * number)) --nats-port $((4221 + number)))
+        ip netns attach "$(netns "ship$number")" "$(<"$(broker_file right)")"
+        start_broker "ship$number" join "$(new_token left --broker "plant/b$number" --host "${HOST[right]}" "${ports[@]}" "$@")"
+        eventually 30 has_bridge "ship$number"
+    done
+}
 
 start_glocal() {
     local token flags=()
-    [ "$LOAD" = mqtt ] || flags+=(--site)
+    [[ $LOAD == @(mqtt|ships) ]] || flags+=(--site)
     [[ $BROKER != metered* ]] || flags+=(--metered)
     # No broker then answers at the UDP port that the site knows.
     [[ $BROKER != *tunnel ]] || HOST_VARIABLES+=(GLOCAL_BRIDGE_PORT=0)
@@ -35,6 +46,7 @@ start_glocal() {
     token=$(new_token left --agent acme/plant/press)
     join_with "$token" right
     eventually 30 has_bridge
+    [ "$LOAD" != ships ] || start_more_ships "${flags[@]}"
     KEYS=(--home-keys "$(home_of left)/contexts/keys/admin" --site-keys "$(home_of right)/contexts/keys/press")
 }
 
@@ -77,7 +89,7 @@ case $BROKER:$LOAD in
     peer:*) start_nats ;;
     *) start_glocal ;;
 esac >&2
-figure=$(PYTHONPATH=$REPO/tests/mqtt in_place load python3 -B "$HERE/traffic.py" "$LOAD" --seconds "$SECONDS_EACH" \
+figure=$(in_place load python3 -B "$HERE/traffic.py" "$LOAD" --seconds "$SECONDS_EACH" \
     --counters "/proc/$(<"$(broker_file left)")/net/dev" --home "${HOST[left]}" --site "${HOST[right]}" "${KEYS[@]}")
 if [ "$BROKER" = peer ]; then
     say "$figure"

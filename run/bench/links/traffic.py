@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Load for one measurement of run/bench/links.sh --bytes. It prints the bytes of IP packets that have crossed the link, in both
-directions: for each second of the load 'idle', for each byte of the load 'thin', and otherwise for each message.
+directions: for each second of the loads 'idle' and 'ships', for each byte of the load 'thin', and otherwise for each message.
 
 The brokers run already. The same clients drive Glocal and its peers.
 """
@@ -15,7 +15,10 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import packets
+from support import packets
+from support.directory import tls_with
+from support.polling import wait_for
+from support.raw_nats import Connection
 
 BACKLOG_READINGS = 20_000
 # Time after which the setup causes no more traffic, in seconds.
@@ -24,6 +27,7 @@ PATIENCE_S = 120
 MQTT_LEVEL = 4
 RANDOM_MESSAGES, RANDOM_BYTES = 5_000, 1_024
 THIN_BYTES = 200_000
+SHIP_PORTS = range(4222, 4227)
 
 
 def readings() -> Iterator[tuple[str, bytes]]:
@@ -35,44 +39,30 @@ def readings() -> Iterator[tuple[str, bytes]]:
         yield sensor, f'{{"machine":"{sensor}","time":{1_800_000_000_000 + number * 1000},{value}}}'.encode()
 
 
-def secure(plain: socket.socket, keys: pathlib.Path | None) -> socket.socket:
+def tls_of(keys: pathlib.Path | None) -> ssl.SSLContext | None:
     if keys is None:
-        return plain
-    tls = ssl.create_default_context(cafile=keys / "root.pem")
+        return None
+    tls: ssl.SSLContext = tls_with(keys / "root.pem", keys / "agent.pem", keys / "agent.key")
     # Clients use another address than the link, so that the link counts none of their bytes.
     tls.check_hostname = False
-    tls.load_cert_chain(keys / "agent.pem", keys / "agent.key")
-    return tls.wrap_socket(plain)
+    return tls
 
 
-class Nats:
-    """A client of NATS that waits for each answer."""
+class Store:
+    """The streams of one broker, and a client there."""
 
-    def __init__(self, host: str, keys: pathlib.Path | None) -> None:
-        plain = socket.create_connection((host, 4222), PATIENCE_S)
-        with plain.makefile("rb") as greeting:
-            greeting.readline()
-        self.socket = secure(plain, keys)
-        self.lines = self.socket.makefile("rb")
+    def __init__(self, domain: str, host: str, keys: pathlib.Path | None) -> None:
+        self.api = f"$JS.{domain}.API"
+        self.client = Connection.greeted(host, 4222, tls_of(keys), PATIENCE_S).log_in()
+        # One subscription takes all answers. A new one for each request would cross the link.
         self.inbox = f"_INBOX.{host.replace('.', '-')}"
-        self.socket.sendall(f'CONNECT {{"verbose":false}}\r\nSUB {self.inbox}.* 1\r\n'.encode())
+        self.client.subscribe(f"{self.inbox}.*")
 
     def send(self, subject: str, payload: bytes) -> None:
-        self.socket.sendall(f"PUB {subject} {self.inbox}.1 {len(payload)}\r\n".encode() + payload + b"\r\n")
-
-    def read(self, kind: bytes) -> list[bytes]:
-        """Return the words of the next line of this kind."""
-        while words := self.lines.readline().split():
-            if words[0] == kind:
-                return words
-            if words[0] == b"PING":
-                self.socket.sendall(b"PONG\r\n")
-            if words[0] == b"-ERR":
-                break
-        raise ConnectionError(f"the broker has ended the session: {words}")
+        self.client.publish(subject, payload, reply=f"{self.inbox}.1")
 
     def answer(self) -> dict[str, Any]:
-        answer: dict[str, Any] = json.loads(self.lines.read(int(self.read(b"MSG")[-1]) + 2))
+        answer: dict[str, Any] = json.loads(self.client.next().payload)
         if "error" in answer:
             raise ConnectionError(answer["error"])
         return answer
@@ -81,37 +71,25 @@ class Nats:
         self.send(subject, payload)
         return self.answer()
 
-    def ping(self) -> None:
-        self.socket.sendall(b"PING\r\n")
-        self.read(b"PONG")
-
-
-class Store:
-    """The streams of one broker, and a client there."""
-
-    def __init__(self, domain: str, host: str, keys: pathlib.Path | None) -> None:
-        self.api = f"$JS.{domain}.API"
-        self.client = Nats(host, keys)
-
     def create(self, name: str, **config: object) -> None:
-        self.client.request(f"{self.api}.STREAM.CREATE.{name}", json.dumps({"name": name, **config}).encode())
+        self.request(f"{self.api}.STREAM.CREATE.{name}", json.dumps({"name": name, **config}).encode())
 
     def origin(self, name: str) -> dict[str, object]:
         return {"name": name, "external": {"api": self.api}}
 
     def await_messages(self, name: str, count: int) -> None:
-        deadline = time.monotonic() + PATIENCE_S
-        while self.client.request(f"{self.api}.STREAM.INFO.{name}")["state"]["messages"] < count:
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"the stream '{name}' has not got {count} messages")
-            time.sleep(0.1)
+        def has_all() -> bool:
+            return bool(self.request(f"{self.api}.STREAM.INFO.{name}")["state"]["messages"] >= count)
+
+        wait_for(f"the stream '{name}' has {count} messages", has_all, PATIENCE_S)
 
 
 class Mqtt:
     """A client of MQTT with a persistent session."""
 
     def __init__(self, name: str, host: str, keys: pathlib.Path | None) -> None:
-        self.socket = secure(socket.create_connection((host, 8883), PATIENCE_S), keys)
+        plain, tls = socket.create_connection((host, 8883), PATIENCE_S), tls_of(keys)
+        self.socket = tls.wrap_socket(plain) if tls else plain
         self.stream = self.socket.makefile("rb")
         self.exchange(packets.connect(MQTT_LEVEL, name, clean=False, keep_alive=3600))
 
@@ -161,10 +139,10 @@ def backlog(options: argparse.Namespace, home: Store, site: Store) -> float:
     for _ in range(count // 100):
         for _ in range(100):
             sensor, payload = next(source)
-            site.client.send(f"readings.{sensor}", payload)
+            site.send(f"readings.{sensor}", payload)
         for _ in range(100):
-            site.client.answer()
-        home.client.ping()
+            site.answer()
+        home.client.round_trip()
     time.sleep(2)
     before = link_bytes(options)
     home.create("readings", sources=[site.origin("readings")])
@@ -178,14 +156,16 @@ def thin(options: argparse.Namespace, home: Store, site: Store) -> float:
     time.sleep(SETTLE_S)
     before = link_bytes(options)
     sensor, payload = next(noise(THIN_BYTES))
-    site.client.request(f"readings.{sensor}", payload)
-    deadline = time.monotonic() + PATIENCE_S
-    states = set()
-    while (info := home.client.request(f"{home.api}.STREAM.INFO.readings"))["state"]["messages"] == 0:
-        states.add(info["sources"][0].get("state", "copying"))
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"the message has not arrived; its copy has said {states}")
-        time.sleep(0.5)
+    site.request(f"readings.{sensor}", payload)
+    states: set[str] = set()
+
+    def has_arrived() -> bool:
+        info = home.request(f"{home.api}.STREAM.INFO.readings")
+        if not info["state"]["messages"]:
+            states.add(info["sources"][0].get("state", "copying"))
+        return bool(info["state"]["messages"])
+
+    wait_for(lambda: f"the message has arrived; its copy has said {states}", has_arrived, PATIENCE_S)
     # A second transmission would follow the first one.
     time.sleep(5)
     ratio = (link_bytes(options) - before) / THIN_BYTES
@@ -206,11 +186,11 @@ def copies(options: argparse.Namespace) -> float:
 
     def publish() -> None:
         sensor, payload = next(source)
-        site.client.request(f"readings.{sensor}", payload)
+        site.request(f"readings.{sensor}", payload)
 
     def publish_and_ping() -> None:
         publish()
-        home.client.ping()
+        home.client.round_trip()
 
     home.create("readings", sources=[site.origin("readings")])
     home.create("plans", subjects=["plans.>"])
@@ -222,19 +202,43 @@ def copies(options: argparse.Namespace) -> float:
 
     def cross(count: int) -> None:
         publish()
-        home.client.request("plans.today", b"{}")
+        home.request("plans.today", b"{}")
         home.await_messages("readings", count)
         site.await_messages("plans", count)
 
     def ping() -> None:
-        home.client.ping()
-        site.client.ping()
+        home.client.round_trip()
+        site.client.round_trip()
 
     # Both publishers stay connected, and both copies must still work afterwards.
     cross(1)
     figure = steady(options, ping)
     cross(2)
     return figure
+
+
+def ships(options: argparse.Namespace) -> float:
+    """Return the bytes of one ship in each second, while all have an idle publisher and subscriber."""
+    tls = tls_of(options.site_keys)
+    clients = [Connection.greeted(options.site, port, tls, PATIENCE_S).log_in() for port in SHIP_PORTS]
+
+    def cross(subject: str) -> None:
+        """A new subscription at each ship gets a message of the next one."""
+        for number, client in enumerate(clients):
+            inbox = client.subscribe(f"{subject}.{number}")
+            client.flush()
+            time.sleep(2)
+            clients[number - 1].publish(f"{subject}.{number}", b"{}")
+            client.wait(inbox, 1)
+
+    def ping() -> None:
+        for client in clients:
+            client.flush()
+
+    cross("before")
+    figure = steady(options, ping)
+    cross("after")
+    return figure / len(clients)
 
 
 def mqtt(options: argparse.Namespace) -> float:
@@ -256,14 +260,15 @@ def mqtt(options: argparse.Namespace) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("load", choices=["idle", "backlog", "random", "thin", "copy", "mqtt", "mqtt-site"])
+    parser.add_argument("load", choices=["idle", "ships", "backlog", "random", "thin", "copy", "mqtt", "mqtt-site"])
     parser.add_argument("--seconds", type=int, required=True)
     parser.add_argument("--counters", type=pathlib.Path, required=True, help="/proc/PID/net/dev of the home")
     for side in ("home", "site"):
         parser.add_argument(f"--{side}", required=True, help="address of the broker")
         parser.add_argument(f"--{side}-keys", type=pathlib.Path, help="directory of a client's keys, for TLS")
     options = parser.parse_args()
-    print(f"{mqtt(options) if options.load.startswith('mqtt') else copies(options):.2f}")
+    load = {"mqtt": mqtt, "mqtt-site": mqtt, "ships": ships}.get(options.load, copies)
+    print(f"{load(options):.2f}")
 
 
 if __name__ == "__main__":

@@ -8,10 +8,10 @@
 //!
 //! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use to the
 //!   others. Threads have caches of their own, so they seldom meet in an arena.
-//! - **Few and small pieces in these caches,** and four TLS records in each direction. Each piece keeps its pages resident, also while
+//! - **Few and small pieces in these caches,** and the TLS records of one write. Each piece keeps its pages resident, also while
 //!   its thread is idle: with all sizes in their caches, 16 threads keep up to 15 MiB after a flood.
-//!   But a busy session needs a record for every 16 KiB, and an arena takes several times as long for one. jemalloc caches nothing
-//!   above 32 KiB, so a busy session keeps its two large buffers.
+//!   But a busy session needs a record for every 16 KiB, or with MQTT for every 4 KiB, and an arena takes several times as long
+//!   for one. jemalloc caches nothing above 32 KiB, so a busy session keeps its two large buffers.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
 //! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
@@ -24,7 +24,7 @@ use std::process::Command;
 
 const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
 const RETURN_SOON: &str = "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,\
-    tcache_max:20480,tcache_nslots_small_max:32,tcache_ncached_max:513-14336:0|14337-20480:4";
+    tcache_max:20480,tcache_nslots_small_max:32,tcache_ncached_max:513-3584:0|3585-4096:16|4097-14336:0|14337-20480:4";
 
 const GLIBC: &str = "GLIBC_TUNABLES";
 const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";

@@ -383,9 +383,8 @@ impl Interests {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
             return Err(RecordError::Full);
         }
-        if mesh.metered_edges(puller).next().is_some() {
-            state.streams.extend_lease(puller, mesh.now);
-        }
+        let is_neighbour = mesh.metered_edges(puller).next().is_some();
+        state.streams.extend_lease(puller, is_neighbour, || mesh.has_metered_edge(tenant, puller), mesh.now);
         self.busy.insert(tenant);
         Ok(())
     }

@@ -131,6 +131,15 @@ impl Mesh {
         self.edges.values().filter(move |state| state.edge.is_metered() && Some(state.edge.peer()) == name)
     }
 
+    /// Returns true if this broker or the other one is an end of a metered edge of the tenant.
+    pub(super) fn has_metered_edge(&self, tenant: TenantKey, other: BrokerIndex) -> bool {
+        let Some(tenant) = self.tables.tenants.by_key(tenant) else { return false };
+        let section = tenant.section();
+        let names = section.metered_edges().filter_map(|name| Label::parse(name).ok());
+        let mut ends = names.filter_map(|name| self.topology.ends(&name)).flatten();
+        ends.any(|end| end == other || end == self.topology.own())
+    }
+
     /// Returns the tenants that an edge carries now.
     pub(super) fn carries(&self, edge: EdgeKey) -> Arc<TenantSet> {
         self.edges.get(&edge).map(|state| state.edge.effective()).unwrap_or_default()

@@ -72,15 +72,18 @@ impl World {
     }
 
     fn of(layout: &'static [(&'static str, usize, usize)]) -> Self {
+        Self::with_metered_edges(layout, &[])
+    }
+
+    /// The section of tenantA calls these edges metered.
+    fn with_metered_edges(layout: &'static [(&'static str, usize, usize)], metered: &[&str]) -> Self {
+        let metered: Vec<_> = metered.iter().map(|name| label(name)).collect();
+        let mut first = section("tenantA", &["a-global", "a-global-2", "b-global", "a-c", "b-c"]);
+        first.set_metered_edges(&metered.iter().collect());
         let mut world = Self { layout, ..Self::default() };
         for (i, name) in NODES.iter().enumerate() {
             let tenants = Arc::new(Tenants::new(
-                [
-                    section("tenantA", &["a-global", "a-global-2", "b-global", "a-c", "b-c"]),
-                    section("tenantB", &["b-global"]),
-                    section("cresco-system", &[]),
-                ]
-                .map(Arc::new),
+                [first.clone(), section("tenantB", &["b-global"]), section("cresco-system", &[])].map(Arc::new),
             ));
             let edges: Vec<_> = layout
                 .iter()

@@ -12,6 +12,9 @@ pub const TURN_REPLIES_BYTES_MAX: usize = 8 * 1024;
 /// Processor time of turns on one thread after which it polls its sockets, in nanoseconds. A busy runtime polls them
 /// only after 61 tasks, and new input would wait for as many turns.
 pub const TURNS_NANOS_MAX: u64 = 100_000;
+/// The same if no other connection has work. It exceeds the time of a single message with cold caches, for which an additional poll
+/// would also wake a second thread.
+pub const TURNS_UNCONTESTED_NANOS_MAX: u64 = 300_000;
 /// Number of running connections beyond one for each thread, so that no thread waits for the next one.
 pub const TURN_PLACES_SPARE: usize = 1;
 /// Number of expired calls or reply routes that the control task frees between two rounds.

@@ -144,6 +144,11 @@ impl<C> Turns<C> {
         self.order.is_empty()
     }
 
+    /// Returns true if nothing waits, and at most one place is taken.
+    pub fn is_last(&self) -> bool {
+        self.is_idle() && self.admitted <= 1
+    }
+
     /// Frees a place.
     pub fn release(&mut self) {
         self.admitted = self.admitted.saturating_sub(1);

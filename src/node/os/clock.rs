@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use glocal_core::time::Time;
 
-/// Minimum length of a turn that is measured by the thread's processor time, in nanoseconds. Reading this time costs as
-/// much as a short turn.
-const ASK_NANOS_MIN: u64 = 50_000;
+/// Minimum length of a turn that is measured by the thread's processor time, in nanoseconds. Reading this time is a system
+/// call, which a single message should not pay.
+const ASK_NANOS_MIN: u64 = 150_000;
 
 thread_local! {
     /// Processor time of this thread at the last reading, and the time measured by the clock since then, in nanoseconds.

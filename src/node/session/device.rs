@@ -142,7 +142,10 @@ impl<S: Transport> Device<S> {
             Poll::Pending if has_work || pump.owes_packets() != self.owes_since.is_some() => {
                 Poll::Ready((None, has_work))
             }
-            Poll::Pending => Poll::Pending,
+            Poll::Pending => {
+                (self.session.spent, self.writes) = (0, 0);
+                Poll::Pending
+            }
         }
     }
 

@@ -1,7 +1,6 @@
 //! Reads and writes the byte stream of one client connection in one task. Neither direction waits for the other.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account as Memory, Charge, Reserved};
 use glocal_engine::session::written::Account;
+use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::read_buffer::{Filled, LARGE_READ_BYTES, ReadBuffer};
@@ -237,18 +237,7 @@ impl<S: Transport> Pump<S> {
         self.blocked && self.owed_bytes > MQTT_OWED_BYTES_MAX
     }
 
-    /// Writes pending output until the next event. Cancel-safe: no data is lost between calls.
-    pub(super) async fn next(
-        &mut self,
-        handle: Option<&SessionHandle>,
-        buffer: &mut ReadBuffer,
-        activity: Activity,
-        clock: Clock,
-    ) -> io::Result<Event> {
-        poll_fn(|cx| self.poll_next(cx, handle, buffer, activity, clock)).await
-    }
-
-    /// Polls for the event of [`Self::next`].
+    /// Writes pending output, and polls for the next event.
     pub(super) fn poll_next(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -365,15 +354,8 @@ impl<S: Transport> Pump<S> {
                 }
             }
 
-            let mut slices = [IoSlice::new(&[]); WRITE_PARTS];
-            let mut used = 0;
-            for (slot, part) in slices.iter_mut().zip(&self.out) {
-                *slot = IoSlice::new(part);
-                used += 1;
-            }
-            let slices = slices.get(..used).unwrap_or_default();
-            let written = std::task::ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices))?;
-            if written == 0 && used > 0 {
+            let written = std::task::ready!(self.poll_write_parts(cx))?;
+            if written == 0 && !self.out.is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.unflushed += written;
@@ -389,6 +371,12 @@ impl<S: Transport> Pump<S> {
                 }
             }
         }
+    }
+
+    fn poll_write_parts(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<usize>> {
+        let slices: SmallVec<[IoSlice<'_>; KEEP_PARTS]> =
+            self.out.iter().take(WRITE_PARTS).map(|part| IoSlice::new(part)).collect();
+        Pin::new(&mut self.stream).poll_write_vectored(cx, &slices)
     }
 
     fn poll_flush(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {

@@ -14,6 +14,8 @@ use crate::net::read_ahead::AHEAD_BYTES;
 const LARGE_BATCH_BYTES: usize = 64 * 1024;
 /// Number of bytes to read before processing, for any other client, and the minimum room for one read: one TLS record.
 const RECORD_BYTES: usize = 16 * 1024;
+/// Size of the buffer with which a read begins. Most reads find nothing or one small message, and the allocator caches this size.
+const FIRST_BYTES: usize = 512;
 /// Number of unused bytes that a small buffer at rest may keep. Fewer are not worth a copy.
 const SLACK_BYTES: usize = 2 * 1024;
 /// Additional memory for large batches, including the data that the stream reads ahead.
@@ -151,8 +153,16 @@ impl ReadBuffer {
         self.space().max(self.needs.saturating_add(RECORD_BYTES))
     }
 
-    /// Makes room for at least one record.
+    /// Makes room for at least one record, once the first small buffer is full.
     fn make_room(&mut self) {
+        if self.allocated <= FIRST_BYTES {
+            if self.is_empty() && !self.bytes.try_reclaim(FIRST_BYTES) {
+                self.move_to(FIRST_BYTES);
+            }
+            if self.bytes.len() < self.bytes.capacity() {
+                return;
+            }
+        }
         if self.bytes.capacity() - self.bytes.len() >= RECORD_BYTES || self.bytes.try_reclaim(RECORD_BYTES) {
             return;
         }
@@ -286,6 +296,19 @@ mod tests {
         let most = large.free();
         assert!(read(small, &[20_000, 5, 30_000, 5], 50_000).await <= least);
         assert!(read(large, &[70_000, 5, 90_000, 110_000, 5], 50_000).await <= most);
+    }
+
+    #[tokio::test]
+    async fn single_messages_need_only_the_first_buffer() {
+        for mut buffer in buffers() {
+            let (mut near, mut far) = tokio::io::duplex(1 << 20);
+            for _ in 0..10 {
+                near.write_all(&operation(300)).await.unwrap();
+                poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
+                assert_eq!((buffer.bytes(), buffer.allocated), (&operation(300)[..], FIRST_BYTES));
+                buffer.consume(300, 0);
+            }
+        }
     }
 
     #[tokio::test]

@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
 
+from support.polling import wait_for
+
 MESH = Path(sys.argv[1])
 NODES = {"region-a": "region-a-broker-a", "region-b": "region-b-broker-b"}
 ALICE, ANNA = "tenantA/alice@region-a", "tenantA/anna@region-b"
@@ -98,13 +100,6 @@ class Agent:
 
 def glocal(*arguments):
     return subprocess.run([os.environ["MESH_BIN"], *arguments], check=True, stdout=subprocess.PIPE).stdout
-
-
-def until(what, condition):
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline, f"in vain: {what}"
-        time.sleep(0.05)
 
 
 def next_event(events):
@@ -318,9 +313,9 @@ def abandoned_pull():
     alice.ok("PUT", consumer)
     anna.send("POST", f"{consumer}/next?wait_ms=60000&batch=5")
     began = time.monotonic()
-    until("the pull waits", lambda: alice.ok("GET", consumer)["num_waiting"] == 1)
+    wait_for("the pull waits", lambda: alice.ok("GET", consumer)["num_waiting"] == 1)
     anna.connection.close()
-    until("the pull ends", lambda: alice.ok("GET", consumer)["num_waiting"] == 0)
+    wait_for("the pull ends", lambda: alice.ok("GET", consumer)["num_waiting"] == 0)
     assert time.monotonic() - began < 59, "the pull has only expired"
     alice.ok("POST", "publish/left", "job")
     assert [job["deliveries"] for job in alice.ok("POST", f"{consumer}/next")] == [1]
@@ -333,10 +328,10 @@ def begin_upload(bucket, agent):
     alice.ok("PUT", f"objects/{bucket}/n", "old")
     uploader.begin("PUT", f"objects/{bucket}/n", 2 * MIB)
     uploader.connection.send(bytes(MIB))
-    until("chunks arrive", lambda: alice.state(f"OBJ_{bucket}")["messages"] > 2)
+    wait_for("chunks arrive", lambda: alice.state(f"OBJ_{bucket}")["messages"] > 2)
 
     def has_left_nothing():
-        until("the chunks go", lambda: alice.state(f"OBJ_{bucket}")["messages"] == 2)
+        wait_for("the chunks go", lambda: alice.state(f"OBJ_{bucket}")["messages"] == 2)
         assert alice.expect(200, "GET", f"objects/{bucket}/n").body == b"old"
 
     return uploader, has_left_nothing
@@ -372,7 +367,7 @@ def keys():
     anna.ok("DELETE", f"{key}?purge=true")
     anna.expect(404, "GET", key)
     assert anna.ok("PUT", "kv/flags/brief?ttl_s=1", "1", {"If-None-Match": "*"})["ttl_s"] == 1
-    until("the key expires", lambda: anna.ask("GET", "kv/flags/brief").status == 404)
+    wait_for("the key expires", lambda: anna.ask("GET", "kv/flags/brief").status == 404)
     many = [f"many.key-{n}" for n in range(1000)]
     results = anna.ok("POST", "publish", [{"subject": f"$KV.flags.{name}"} for name in many])
     refused = [result for result in results if "error" in result]
@@ -419,7 +414,7 @@ def exchange():
         read = alice.expect(200, "GET", f"objects/shared/{quote(name)}")
         assert (read.body, read.headers["ETag"]) == (contents, f'"{hashlib.sha256(contents).hexdigest()}"')
         assert alice.ok("GET", "objects/shared") == [name]
-        until("the readers' consumers go", lambda: alice.state("OBJ_shared")["consumer_count"] == 0)
+        wait_for("the readers' consumers go", lambda: alice.state("OBJ_shared")["consumer_count"] == 0)
         alice.ok("PUT", f"objects/shared/{quote(name)}", contents[::-1])
         assert (await store.get(name)).data == contents[::-1]
         assert alice.state("OBJ_shared")["messages"] == 4, "three chunks and a description"
@@ -434,9 +429,9 @@ def exchange():
 
 def plain_messages():
     alice, anna, listener = Agent(ALICE), Agent(ANNA), Agent(ANNA)
-    until("the broker knows all subscribers", lambda: alice.ask("POST", "request/nobody?timeout_ms=200").status == 503)
+    wait_for("the broker knows all subscribers", lambda: alice.ask("POST", "request/nobody?timeout_ms=200").status == 503)
     events = listener.subscribe("service.>")
-    until("the interest arrives", lambda: alice.ask("POST", "request/service.probe?timeout_ms=200").status == 504)
+    wait_for("the interest arrives", lambda: alice.ask("POST", "request/service.probe?timeout_ms=200").status == 504)
     alice.expect(204, "POST", "send/service.note?class=ctrl", "a\n\nevent: end", {"Glocal-Header": "k: v"})
     while (event := next_event(events))["subject"] == "service.probe":
         pass
@@ -449,7 +444,7 @@ def plain_messages():
     assert (reply.body, reply.headers["Glocal-Header"], reply.headers["Set-Cookie"]) == (b"noon", "Set-Cookie: x", None)
     events.close()
     listener.connection.close()
-    until("the subscription ends", lambda: anna.ask("POST", "request/service.x?timeout_ms=200").status == 503)
+    wait_for("the subscription ends", lambda: anna.ask("POST", "request/service.x?timeout_ms=200").status == 503)
 
 
 def slow_subscriber():
@@ -465,7 +460,7 @@ def slow_subscriber():
         report = json.loads(glocal("sessions", "--socket", ready(ANNA)["socket"], "--sort", "drops", "--json")) if sent % 30 == 0 else {}
         return any(row["total"]["dropped"] > 0 and row["backlog_bytes"] > MIB for row in report.get("sessions", []))
 
-    until("the broker reports the backlog and the drops", sees_drops)
+    wait_for("the broker reports the backlog and the drops", sees_drops)
     while sent > 0:
         sent -= next_event(events).get("count", 1)
     assert sent == 0, "each message arrives, or is counted in an event"
@@ -495,19 +490,19 @@ def session_limit():
     listed = glocal("sessions", "--json", "--socket", ready(ALICE)["socket"])
     assert b'"protocol":"http"' in listed.replace(b" ", b""), listed
     first.connection.close()
-    until("the place is free", lambda: second.ask("GET", "usage").status == 200)
+    wait_for("the place is free", lambda: second.ask("GET", "usage").status == 200)
 
 
 def stalls():
     alice, reader, sender = Agent(ALICE), Agent(ALICE), Agent(ALICE)
     alice.ok("PUT", "objects/files/unread", iter([bytes(MIB)] * 16))
     reader.send("GET", "objects/files/unread")
-    until("the download begins", lambda: alice.state("OBJ_files")["consumer_count"] == 1)
+    wait_for("the download begins", lambda: alice.state("OBJ_files")["consumer_count"] == 1)
     uploader, has_left_nothing = begin_upload("stalled", ANNA)
     sender.begin("POST", "publish/results", 100)
     assert (sender.answer().status, uploader.answer().status) == (408, 408)
     has_left_nothing()
-    until("the reader's consumer expires", lambda: alice.state("OBJ_files")["consumer_count"] == 0)
+    wait_for("the reader's consumer expires", lambda: alice.state("OBJ_files")["consumer_count"] == 0)
     try:
         reader.answer()
     except (http.client.IncompleteRead, OSError):
@@ -540,7 +535,7 @@ def shutdown():
     listener = Agent(ANNA)
     events = listener.subscribe("news")
     worker.send("POST", f"{consumer}/next?wait_ms=60000")
-    until("the pull waits", lambda: alice.ok("GET", consumer)["num_waiting"] == 1)
+    wait_for("the pull waits", lambda: alice.ok("GET", consumer)["num_waiting"] == 1)
     os.kill(ready(ANNA)["pid"], signal.SIGTERM)
     answer = worker.answer()
     assert (answer.status, answer.headers["Connection"]) == (503, "close"), answer

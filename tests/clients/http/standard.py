@@ -11,7 +11,8 @@ import json
 import random
 import sys
 
-from checks import ALICE, ANNA, MIB, Agent, payloads, until
+from checks import ALICE, ANNA, MIB, Agent, payloads
+from support.polling import wait_for
 
 CHUNK = 128 * 1024
 
@@ -107,7 +108,7 @@ def overtaken_upload():
     slow.putheader("If-Match", anna.expect(200, "GET", path).headers["ETag"])
     slow.putheader("Content-Length", str(2 * CHUNK))
     slow.endheaders(bytes(CHUNK + 1))
-    until("a chunk arrives", lambda: anna.state("OBJ_overtaken")["messages"] > 2)
+    wait_for("a chunk arrives", lambda: anna.state("OBJ_overtaken")["messages"] > 2)
     anna.ok("PUT", path, "faster")
     slow.send(bytes(CHUNK - 1))
     assert slow.getresponse().status == 412
@@ -158,7 +159,7 @@ def ranges():
             assert part.headers["Content-Range"] == f"bytes {start}-{end - 1}/{size}"
         assert anna.expect(416, "GET", path, None, {"Range": f"bytes={size}-"}).headers["Content-Range"] == f"bytes */{size}"
         assert anna.expect(200, "GET", path, None, {"Range": "bytes=5-", "If-Range": '"1"'}).body == contents
-    until("the readers' consumers go", lambda: anna.state("OBJ_ranges")["consumer_count"] == 0)
+    wait_for("the readers' consumers go", lambda: anna.state("OBJ_ranges")["consumer_count"] == 0)
 
     # Without its first chunk, the others have wrong positions.
     anna.ok("DELETE", f"streams/OBJ_ranges/messages/{anna.state('OBJ_ranges')['first_seq']}")

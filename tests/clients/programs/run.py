@@ -18,12 +18,10 @@ import sys
 import time
 
 import nats
+from support import servers
+from support.polling import Late, until
 
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path.append(str(HERE.parent))
-
-import servers  # noqa: E402
-
 PATIENCE_S = 120
 JOBS = 10
 
@@ -86,11 +84,13 @@ class Place:
         return [f"{consumer.stream_name}/{consumer.name}" for consumer in consumers if consumer.num_ack_pending]
 
     async def settle(self):
-        deadline = time.monotonic() + PATIENCE_S
-        while unfinished := await self.unfinished():
-            if time.monotonic() > deadline:
-                raise Failure(f"{self.name} has unfinished work: {', '.join(unfinished)}")
-            await asyncio.sleep(0.05)
+        async def has_finished():
+            return not await self.unfinished()
+
+        try:
+            await until("all work is finished", has_finished, PATIENCE_S)
+        except Late:
+            raise Failure(f"{self.name} has unfinished work: {', '.join(await self.unfinished())}") from None
 
 
 class Deployment:
@@ -137,15 +137,18 @@ class Deployment:
         self.expected.update(f"{word} {job}" for word in words for job in jobs)
 
     async def await_reports(self):
-        deadline = time.monotonic() + PATIENCE_S
-        while self.reported != self.expected:
-            surplus = list(self.reported - self.expected)
-            missing = list(self.expected - self.reported)
-            has_ended = any(reader.done() for reader in self.readers.values())
-            if surplus or has_ended or time.monotonic() > deadline:
-                ending = "; a process has ended" if has_ended else ""
-                raise Failure(f"{self.name}: lacks {missing}, has too many {surplus}{ending}; see {self.log}")
-            await asyncio.sleep(0.05)
+        def has_ended():
+            return any(reader.done() for reader in self.readers.values())
+
+        def is_decided():
+            return self.reported == self.expected or self.reported - self.expected or has_ended()
+
+        with contextlib.suppress(Late):
+            await until("all reports have come", is_decided, PATIENCE_S)
+        if self.reported != self.expected:
+            missing, surplus = list(self.expected - self.reported), list(self.reported - self.expected)
+            ending = "; a process has ended" if has_ended() else ""
+            raise Failure(f"{self.name}: lacks {missing}, has too many {surplus}{ending}; see {self.log}")
 
     async def start_service(self):
         await self.start(self.program.serve)

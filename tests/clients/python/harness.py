@@ -16,6 +16,7 @@ import uuid
 
 import nats
 import nats.errors
+from support.polling import Late, until
 
 # A busy machine breaks bounds on time. Without them, deadlines are five times as long.
 CHECKS_BOUNDS = os.environ.get("CHECK_BOUNDS") != "0"
@@ -160,11 +161,10 @@ class Scenario:
         return next(detail for n, detail in client.events if n == name)
 
     async def until(self, condition, timeout=5.0 * SLACK, what="condition"):
-        deadline = time.monotonic() + timeout
-        while not condition():
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"no {what} within {timeout} s")
-            await asyncio.sleep(0.005)
+        try:
+            await until(what, condition, timeout)
+        except Late:
+            raise TimeoutError(f"no {what} within {timeout} s") from None
 
     async def take(self, subscription, count, timeout=5.0 * SLACK):
         """The next messages of a subscription, at most `count`; fewer when nothing more comes in time."""

@@ -28,7 +28,6 @@ import os
 import random
 import ssl
 import sys
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -37,6 +36,7 @@ import nats
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.js import errors
+from support.polling import until
 
 # A backstop for a busy machine, in seconds.
 TIMEOUT_S = 60
@@ -261,10 +261,11 @@ async def lease(account: Account) -> None:
 
 
 async def until_leases_end(account: Account) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while (count := (await account.state("LEASES"))["messages"]) > 3 and time.monotonic() < deadline:
-        await asyncio.sleep(0.1)
-    same(count, 3)
+    async def have_ended() -> bool:
+        return (await account.state("LEASES"))["messages"] <= 3
+
+    await until("the leases have ended", have_ended, TIMEOUT_S)
+    same((await account.state("LEASES"))["messages"], 3)
 
 
 # ── Reading ───────────────────────────────────────────────────────────────────

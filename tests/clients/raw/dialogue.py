@@ -7,14 +7,14 @@ value, such as `create: config.max_age`, or `pull #2: status` for the second ans
 Values that differ between runs or servers are replaced: times, generated names, stored sizes and delivery numbers.
 """
 
-import collections
+import contextlib
 import json
 import re
-import socket
-import time
 import uuid
 
-from suite import CHECKS_BOUNDS, LOGIN, connect
+from suite import CHECKS_BOUNDS, connect
+from support.polling import Late, wait_for
+from support.raw_nats import Message
 
 WAIT_S = 10 if CHECKS_BOUNDS else 30
 TIME = re.compile(r"2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
@@ -22,8 +22,6 @@ TIME = re.compile(r"2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 AMOUNTS = ("state.bytes", "consumer_seq", "pause_remaining")
 # Clients compare or parse the descriptions of these errors. All other descriptions are for people.
 DESCRIBED = (10014, 10037, 10059, 10071)
-
-Message = collections.namedtuple("Message", "subject reply headers payload")
 
 
 def flat(value, path=""):
@@ -50,13 +48,12 @@ class Dialogue:
         self.steps = {}
         self.inboxes = []
         self.own_facts = {}
-        self.connection, self.lines, self.info = connect(options)
-        self.connection.settimeout(WAIT_S)
-        self.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.write(f"CONNECT {json.dumps(LOGIN)}\r\n")
+        self.connection = connect(options).log_in()
+        self.connection.socket.settimeout(WAIT_S)
+        self.info = self.connection.info
 
     def write(self, text):
-        self.connection.sendall(text.replace("§", self.name).encode())
+        self.connection.send(text.replace("§", self.name).encode())
 
     def listen(self, step, subject, sent="", only=None):
         """Subscribes and returns the inbox. `only` limits the facts of JSON answers to these paths, besides errors."""
@@ -69,15 +66,9 @@ class Dialogue:
 
     def wait(self, inbox, count):
         while len(inbox) < count:
-            kind, *words = self.lines.line().split()
-            if kind == "PING":
-                self.write("PONG\r\n")
-            elif kind == "-ERR":
-                raise RuntimeError(" ".join(words))
-            elif kind in ("MSG", "HMSG"):
-                block = self.lines.block(int(words.pop()))
-                split = int(words.pop()) if kind == "HMSG" else 0
-                self.inboxes[int(words[1])].append(Message(words[0], "".join(words[2:]), block[:split], block[split:]))
+            if delivery := self.connection.operation():
+                sid, (subject, reply, *parts) = delivery
+                self.inboxes[int(sid)].append(Message(subject, reply, *(part.decode(errors="replace") for part in parts)))
         return inbox
 
     def send(self, step, subject, body="", headers=None, answers=1, only=None):
@@ -96,12 +87,14 @@ class Dialogue:
 
     def api(self, step, request, body="", only=None, until=None):
         """Returns the answer to a request. With `until`, it first polls until the answer has these values."""
-        deadline = time.monotonic() + WAIT_S
-        while until and time.monotonic() < deadline:
+
+        def has_values():
             found = dict(flat(json.loads(self.send(None, f"$JS.API.{request}", body)[0].payload)))
-            if all(found.get(path) == value for path, value in until.items()):
-                break
-            time.sleep(0.02)
+            return all(found.get(path) == value for path, value in until.items())
+
+        if until:
+            with contextlib.suppress(Late):
+                wait_for(step, has_values, WAIT_S)
         answer = json.loads(self.send(step, f"$JS.API.{request}", body, only=only)[0].payload or "null")
         if not step and (answer is None or "error" in answer):
             raise RuntimeError(f"{request}: {answer}")

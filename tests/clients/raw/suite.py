@@ -16,9 +16,12 @@ import threading
 import time
 import uuid
 
-LOGIN = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True, "protocol": 1, "lang": "raw"}
+from support.directory import tls_with
+from support.raw_nats import LOGIN, Connection, address_of
+
 CHECKS_BOUNDS = os.environ.get("CHECK_BOUNDS") != "0"
 READ_S = 5 if CHECKS_BOUNDS else 25
+CLOSED = (ssl.SSLError, ConnectionError)
 
 
 def login(**changes):
@@ -104,61 +107,17 @@ CASES = {
 }
 
 
-class Lines:
-    """Reads lines and payloads of a connection; tells its end apart from silence."""
-
-    def __init__(self, connection):
-        self.connection = connection
-        self.buffer = b""
-
-    def more(self):
-        try:
-            data = self.connection.recv(65_536)
-        except ssl.SSLEOFError:
-            data = b""
-        except (ssl.SSLError, ConnectionError, BrokenPipeError):
-            data = b""
-        if not data:
-            raise EOFError
-        self.buffer += data
-
-    def line(self):
-        while b"\r\n" not in self.buffer:
-            self.more()
-        line, _, self.buffer = self.buffer.partition(b"\r\n")
-        return line.decode(errors="replace")
-
-    def block(self, size):
-        while len(self.buffer) < size + 2:
-            self.more()
-        block, self.buffer = self.buffer[:size], self.buffer[size + 2 :]
-        return block.decode(errors="replace")
-
-
 def connect(options):
-    host, _, port = options.url.partition("://")[2].rpartition(":")
-    plain = socket.create_connection((host, int(port)), READ_S)
-    plain.settimeout(READ_S)
-    context = ssl.create_default_context(cafile=options.ca)
-    context.load_cert_chain(options.cert, options.key)
-    if options.tls_first:
-        secure = context.wrap_socket(plain, server_hostname=host)
-        lines = Lines(secure)
-        return secure, lines, json.loads(lines.line().removeprefix("INFO "))
-    # The INFO line to the byte: what follows belongs to the handshake.
-    told = b""
-    while not told.endswith(b"\r\n"):
-        told += plain.recv(1)
-    secure = context.wrap_socket(plain, server_hostname=host)
-    return secure, Lines(secure), json.loads(told.decode().removeprefix("INFO "))
+    tls = tls_with(options.ca, options.cert, options.key)
+    return Connection.greeted(*address_of(options.url), tls, READ_S, options.tls_first)
 
 
-def transcript(lines, pongs, shown):
+def transcript(connection, pongs, shown):
     """What is said until so many PONGs have come or the connection ends: (lines, how it ended)."""
     said = []
     try:
         while pongs > 0:
-            line = lines.line()
+            line = connection.line()
             # A second INFO says nothing that is the same everywhere.
             if line.startswith("INFO "):
                 continue
@@ -167,8 +126,8 @@ def transcript(lines, pongs, shown):
             if line == "PONG":
                 pongs -= 1
             elif words and words[0] in ("MSG", "HMSG"):
-                said.append(shown(lines.block(int(words[-1]))))
-    except EOFError:
+                said.append(shown(connection.block(int(words[-1])).decode(errors="replace")))
+    except CLOSED:
         return said, "closed"
     except TimeoutError:
         return said, "silent"
@@ -177,8 +136,8 @@ def transcript(lines, pongs, shown):
 
 def send(connection, data):
     try:
-        connection.sendall(data)
-    except (ssl.SSLError, ConnectionError, BrokenPipeError):
+        connection.send(data)
+    except CLOSED:
         pass
 
 
@@ -189,22 +148,22 @@ def run_case(options, name, chunk=None):
     def shown(line):
         return line.replace(prefix + ".", "").replace(prefix, "").replace(options.denied, "(denied)")
 
-    connection, lines, info = connect(options)
-    limit = info["max_payload"]
+    connection = connect(options)
+    limit = connection.info["max_payload"]
     data = text.format(p=prefix, d=options.denied, m1=limit + 1).encode()
     with connection:
         said, state = [], "open"
         if opening is not None:
             body = json.dumps(opening) if isinstance(opening, dict) else opening
             send(connection, f"CONNECT {body}\r\nPING\r\n".encode())
-            said, state = transcript(lines, 1, shown)
+            said, state = transcript(connection, 1, shown)
         if state == "open":
             data += b"PING\r\n"
             pieces = [data] if chunk is None else [data[n : n + chunk] for n in range(0, len(data), chunk)]
             for piece in pieces:
                 send(connection, piece)
             wanted = 1 + (0 if "payload of" in name else text.upper().count("PING\r\n") + text.upper().count("PING\n"))
-            more, state = transcript(lines, wanted, shown)
+            more, state = transcript(connection, wanted, shown)
             said += more
     return {"said": said, "then": state}
 
@@ -226,16 +185,16 @@ def not_tls(options, data):
     host, _, port = options.url.partition("://")[2].rpartition(":")
     with socket.create_connection((host, int(port)), READ_S) as plain:
         plain.settimeout(READ_S)
-        lines = Lines(plain)
+        connection = Connection(plain)
         if not options.tls_first:
-            lines.line()
+            connection.line()
         plain.sendall(data)
         answered = b""
         try:
             while True:
-                lines.more()
-        except EOFError:
-            answered = lines.buffer
+                connection.receive()
+        except CLOSED:
+            answered = connection.unread
         except TimeoutError:
             return {"then": "silent"}
         return {"runs commands": b"PONG" in answered, "then": "closed"}
@@ -244,16 +203,9 @@ def not_tls(options, data):
 def silence(options, secured):
     """How long a server waits for somebody who says nothing; rounded, since it is a time-out."""
     began = time.monotonic()
-    if secured:
-        connection, lines, _ = connect(options)
-    else:
-        host, _, port = options.url.partition("://")[2].rpartition(":")
-        connection = socket.create_connection((host, int(port)), READ_S)
-        connection.settimeout(READ_S)
-        lines = Lines(connection)
-        lines.line()
+    connection = connect(options) if secured else Connection.greeted(*address_of(options.url), patience_s=READ_S)
     with connection:
-        said, state = transcript(lines, 1, str)
+        said, state = transcript(connection, 1, str)
     return {"said": said, "then": state, "within 4 s": not CHECKS_BOUNDS or time.monotonic() - began < 4}
 
 
@@ -264,33 +216,33 @@ def without_headers(options):
     def shown(line):
         return line.replace(prefix + ".", "")
 
-    (one, to_one, _), (two, to_two, _) = connect(options), connect(options)
+    one, two = connect(options), connect(options)
     with one, two:
         send(one, f"CONNECT {json.dumps(login(headers=False, no_responders=False))}\r\nSUB {prefix}.a 1\r\nPING\r\n".encode())
-        transcript(to_one, 1, shown)
+        transcript(one, 1, shown)
         text = f"CONNECT {json.dumps(login())}\r\nHPUB {prefix}.a 18 20\r\nNATS/1.0\r\nA: b\r\n\r\nhi\r\nPING\r\n"
         send(two, text.encode())
-        transcript(to_two, 1, shown)
+        transcript(two, 1, shown)
         send(one, b"PING\r\n")
-        said, state = transcript(to_one, 1, shown)
+        said, state = transcript(one, 1, shown)
     return {"said": said, "then": state}
 
 
 def other_order(options):
     """After a publisher has its PONG, a subscriber's next PONG comes behind the message."""
     prefix = "s" + uuid.uuid4().hex[:10]
-    (one, to_one, _), (two, to_two, _) = connect(options), connect(options)
+    one, two = connect(options), connect(options)
     behind = 0
     with one, two:
         send(one, f"CONNECT {json.dumps(login())}\r\nSUB {prefix}.a 1\r\nPING\r\n".encode())
-        transcript(to_one, 1, str)
+        transcript(one, 1, str)
         send(two, f"CONNECT {json.dumps(login())}\r\nPING\r\n".encode())
-        transcript(to_two, 1, str)
+        transcript(two, 1, str)
         for _ in range(100):
             send(two, f"PUB {prefix}.a 1\r\nx\r\nPING\r\n".encode())
-            transcript(to_two, 1, str)
+            transcript(two, 1, str)
             send(one, b"PING\r\n")
-            behind += transcript(to_one, 1, str)[0][1:] == ["x", "PONG"]
+            behind += transcript(one, 1, str)[0][1:] == ["x", "PONG"]
     return {"in order": behind}
 
 

@@ -8,9 +8,10 @@ import socket
 import time
 
 import paho.mqtt.client as paho
-from mesh import PATIENCE_SECONDS, require
-from packets import Message
 from paho.mqtt.reasoncodes import ReasonCode
+from support.packets import Message
+from support.polling import PATIENCE_SECONDS, until
+from support.verdicts import require
 
 
 @dataclasses.dataclass
@@ -71,17 +72,11 @@ class Client:
     async def connect(self, port: int) -> None:
         await asyncio.to_thread(self.paho.connect, "localhost", port, keepalive=600)
         self.paho.loop_start()
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not self.connections:
-            require(time.monotonic() < deadline, "the broker has not accepted a client")
-            await asyncio.sleep(0.002)
+        await until("the broker has accepted a client", lambda: self.connections)
 
     async def answer(self, packet_id: int) -> int:
         """Returns the reason code."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while packet_id not in self.answers:
-            require(time.monotonic() < deadline, f"the packet {packet_id} has got no answer")
-            await asyncio.sleep(0.002)
+        await until(f"the packet {packet_id} has an answer", lambda: packet_id in self.answers)
         return self.answers[packet_id][0]
 
     def send(self, topic: str, payload: bytes, qos: int = 1, retain: bool = False) -> int:

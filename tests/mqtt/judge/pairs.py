@@ -11,14 +11,15 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import AsyncIterator
 
-import brokers
-from mesh import DIRECTORY, REPO, helper, run, until
 from paho_client import Client, Options
-
-from wire import Wire
+from support.broker import Broker
+from support.commands import REPO, helper, run
+from support.directory import DIRECTORY, files_of
+from support.links import Wire
+from support.mosquitto import Mosquitto
+from support.polling import Late, until
 
 BRIDGED = {"plant/#": "out", "orders/#": "in", "fleet/#": "both", "spBv1.0/#": "both"}
 
@@ -56,9 +57,8 @@ class End(abc.ABC):
     async def retained(self, topic_filter: str, count: int = 1, seconds: float = 2) -> dict[str, bytes]:
         """Returns the values that a new subscription gets, as soon as there are `count`."""
         reader = await self.client(topic_filter)
-        deadline = time.monotonic() + seconds
-        while len(reader.messages) < count and time.monotonic() < deadline:
-            await asyncio.sleep(0.01)
+        with contextlib.suppress(Late):
+            await until("the values have come", lambda: len(reader.messages) >= count, seconds)
         await reader.leave()
         self.clients.remove(reader)
         return reader.last_values()
@@ -67,12 +67,12 @@ class End(abc.ABC):
 class GlocalEnd(End):
     def __init__(self, name: str, domain: str, variable: str) -> None:
         super().__init__()
-        self.broker = brokers.Broker(name, domain)
+        self.broker = Broker(name, domain)
         self.port = self.broker.port
         self.binary = os.environ.get(variable, "")
 
     def files_of(self, agent: str) -> tuple[str, str, str]:
-        return brokers.files_of(agent)
+        return files_of(agent)
 
     async def start(self) -> None:
         script = 'source "$0" && NODE_BIN=$1 start_node "$2" && await_node "$2"'
@@ -102,7 +102,7 @@ class MosquittoEnd(End):
 
     async def start(self) -> None:
         self.process = await asyncio.create_subprocess_exec("mosquitto", "-c", self.config, stderr=subprocess.DEVNULL)
-        await until("Mosquitto listens", brokers.Mosquitto(self.port).listens)
+        await until("Mosquitto listens", Mosquitto(self.port).listens)
 
     async def stop(self) -> None:
         await self.end(signal.SIGTERM)

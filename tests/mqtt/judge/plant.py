@@ -4,9 +4,9 @@ As in the standard, a birth has QoS 0, a death is a will with QoS 1, and neither
 `bdSeq`, and a host ignores the death of another connection. The payloads are text instead of Protobuf, and no host asks for a rebirth.
 """
 
-from packets import Message
 from paho_client import Client, Options
 from pairs import End, Pair
+from support.packets import Message
 from verdict import eventually
 
 NODES = 200

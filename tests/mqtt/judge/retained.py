@@ -5,9 +5,10 @@ import os
 import time
 
 from camera import Camera
-from mesh import require, until
 from paho_client import Options
 from pairs import End, Glocals, Pair
+from support.polling import until
+from support.verdicts import require
 from verdict import RESULT_SECONDS, eventually, expect
 
 

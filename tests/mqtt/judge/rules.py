@@ -4,13 +4,13 @@ import asyncio
 import contextlib
 
 from camera import Camera
-from mesh import require, until
 from paho_client import Client, Options
 from pairs import Glocals, Pair
 from sessions import numbered
+from support.links import Wire
+from support.polling import until
+from support.verdicts import require
 from verdict import eventually, expect
-
-from wire import Wire
 
 # Clients that repeat their unanswered messages. The second has the defaults of paho.
 REPEATERS = [Options("kept", is_persistent=True, reconnects=True), Options(reconnects=True)]

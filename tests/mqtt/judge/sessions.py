@@ -5,11 +5,12 @@ import time
 from collections.abc import Awaitable, Callable
 
 from camera import Camera
-from mesh import require, until
-from packets import Message
 from paho_client import Options
 from pairs import Pair
 from retained import await_retained, expect_retained
+from support.packets import Message
+from support.polling import until
+from support.verdicts import require
 from verdict import eventually, expect
 
 SLEEPER = Options("sleeper", is_persistent=True)

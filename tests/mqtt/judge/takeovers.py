@@ -5,9 +5,12 @@ import contextlib
 import os
 import sys
 
-from brokers import files_of
-from mesh import Broker, Mesh, Violation, require, until
 from paho_client import Client, Options
+from support.broker import Broker
+from support.cell import Cell
+from support.directory import files_of
+from support.polling import until
+from support.verdicts import Violation, require
 
 BATCH = 100
 
@@ -59,10 +62,10 @@ async def stop(active: Broker) -> None:
 
 
 async def main() -> None:
-    mesh = Mesh()
+    mesh = Cell()
     await mesh.start()
     await mesh.settle()
-    port = await Balancer(mesh.cell).listen()
+    port = await Balancer(mesh.hubs).listen()
     present, absent, office = [await connect(name, port) for name in ("present", "absent", "office")]
     for device in (present, absent):
         await device.subscribe("orders/press", qos=2)

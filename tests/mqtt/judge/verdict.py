@@ -1,8 +1,9 @@
-"""Checks of a scenario's result. A wait that only prepares a scenario uses `mesh.until`, and its failure is never a known difference."""
+"""Checks of a scenario's result. A wait that only prepares a scenario uses `until`, and its failure is never a known difference."""
 
-import asyncio
-import time
+import contextlib
 from collections.abc import Awaitable, Callable
+
+from support.polling import Late, until
 
 # Time for a result that needs no more than some round trips.
 RESULT_SECONDS = 20
@@ -21,12 +22,15 @@ async def eventually(
     what: str, look: Callable[[], object | Awaitable[object]], wanted: object, seconds: float = RESULT_SECONDS
 ) -> None:
     """Waits until a function, which may be asynchronous, returns the wanted value."""
-    deadline = time.monotonic() + seconds
-    while True:
+    found = None
+
+    async def is_wanted() -> bool:
+        nonlocal found
         found = look()
         if isinstance(found, Awaitable):
             found = await found
-        if found == wanted:
-            return
-        expect(time.monotonic() < deadline, f"{what}: {found!r:.200}, but expected {wanted!r:.200}")
-        await asyncio.sleep(0.05)
+        return found == wanted
+
+    with contextlib.suppress(Late):
+        await until(what, is_wanted, seconds)
+    expect(found == wanted, f"{what}: {found!r:.200}, but expected {wanted!r:.200}")

@@ -10,9 +10,9 @@ import time
 
 import promises
 import shares
-from checks import check
 from greed import VERBS
 from rounds import FAULTS, PARTS, model_test
+from support.checks import check
 
 SCRIPT = "run/tests/mqtt_model_test.sh"
 CASES = {case.__name__: case for case in [*shares.ALL, *promises.ALL]}

@@ -5,10 +5,10 @@ import contextlib
 import itertools
 
 import nats
-import packets
-from device import Closed
-from mesh import Violation
-from packets import Message
+from support import packets
+from support.device import Closed
+from support.packets import Message
+from support.verdicts import Violation
 from testbed import GREEDY, LASTING
 
 TOPIC = "dev/press-9"

@@ -7,8 +7,8 @@ The only exceptions are messages with a short expiry, and those that a `Restore`
 import collections
 import dataclasses
 
-from mesh import require
 from session import NEVER
+from support.verdicts import require
 
 
 @dataclasses.dataclass

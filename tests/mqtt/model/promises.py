@@ -4,13 +4,14 @@ import asyncio
 import contextlib
 import re
 
-import packets
-from brokers import files_of, running, same
 from greed import padded, publish_all
-from mesh import REPO, require, run, until
-from packets import PUBCOMP, PUBREC, PUBREL, Message
 from session import Session
-from stores import remove
+from support import packets
+from support.commands import REPO, remove, run, running
+from support.directory import files_of
+from support.packets import PUBCOMP, PUBREC, PUBREL, Message
+from support.polling import until
+from support.verdicts import require, same
 from testbed import LASTING, MIB, SERVER, Plan, case, numbered, payloads_before_mark, send_all
 
 DEVICE = "acme/press-1"

@@ -6,10 +6,10 @@ import dataclasses
 import itertools
 import time
 
-import packets
-from brokers import tls_of
-from device import Closed, Device
-from packets import CONNACK, DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, UNSUBACK, Message
+from support import packets
+from support.device import Closed, Device
+from support.directory import tls_of
+from support.packets import CONNACK, DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, UNSUBACK, Message
 
 FAILURE = 0x80
 QUOTA_EXCEEDED = 0x97

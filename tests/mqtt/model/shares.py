@@ -5,10 +5,10 @@ import base64
 import json
 import time
 
-from brokers import same
 from greed import RETAINED, TOPIC, Greedy, padded, publish_all, request
-from mesh import require, until
-from packets import Message
+from support.packets import Message
+from support.polling import until
+from support.verdicts import require, same
 from testbed import GREEDY, KIB, LASTING, MIB, SERVER, Plan, case, numbered, payloads_before_mark, send_all
 
 NEIGHBOUR = "acme/press-1"

@@ -6,12 +6,14 @@ import dataclasses
 import functools
 import re
 
-import brokers
-from mesh import DIRECTORY, GLOCAL, Violation, helper, require, run, until
-from packets import Message
-from stores import remove
-
-from wire import Wire
+from support.broker import Broker
+from support.commands import helper, remove, run
+from support.directory import DIRECTORY, GLOCAL
+from support.fabric import Fabric
+from support.links import Wire
+from support.packets import Message
+from support.polling import until
+from support.verdicts import Violation, require, same
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -65,16 +67,15 @@ class Plan:
         return "\n".join(lines) + "\n"
 
 
-class Broker(brokers.Broker):
+class ModelBroker(Broker):
     def __init__(self, name, variables):
-        super().__init__(name, DOMAINS[name])
-        self.variables = variables
+        super().__init__(name, DOMAINS[name], variables)
         self.link = Wire()
         self.is_running = False
 
     async def start(self):
         self.is_running = True
-        await super().start(*self.variables)
+        await super().start()
 
     async def kill(self):
         if self.is_running:
@@ -90,7 +91,7 @@ class Broker(brokers.Broker):
     async def sleeper(self, client_id, agent, topic_filter, qos=1):
         """Leaves a persistent session with one subscription."""
         device = await self.device(5, client_id, agent, **LASTING)
-        brokers.same(
+        same(
             await device.subscribe(topic_filter, qos), qos, f"the answer to the filter {topic_filter} of {agent}"
         )
         await device.leave()
@@ -108,13 +109,7 @@ class Broker(brokers.Broker):
         return re.findall(r"(?m)^.*panicked.*\n.*", log.read_text(errors="replace")) if log.exists() else []
 
 
-class Fabric(brokers.Fabric):
-    def __init__(self, plan, variables):
-        self.brokers = [Broker(name, variables) for name in plan.brokers]
-        by_name = dict(zip(plan.brokers, self.brokers, strict=True))
-        self.hub, self.plant, self.mill, self.gate = map(by_name.get, DOMAINS)
-        self.stores = [broker for broker in self.brokers if broker.domain]
-
+class Testbed(Fabric):
     async def settle(self):
         """Also waits until the stores read each other's queues."""
         if len(self.brokers) > 1:
@@ -181,7 +176,8 @@ async def make_fabric(plan):
     (DIRECTORY / "plan.toml").write_text(plan.text())
     (DIRECTORY / "fabric.toml").write_text(await helper("plan_with_free_ports", DIRECTORY / "plan.toml"))
     await helper("make_fabric")
-    return Fabric(plan, [*plan.variables, *(await audit_variables() if plan.is_audited else [])])
+    variables = [*plan.variables, *(await audit_variables() if plan.is_audited else [])]
+    return Testbed([ModelBroker(name, variables) for name in plan.brokers])
 
 
 async def describe(fabric, error):
@@ -198,6 +194,7 @@ async def running(plan, name):
     fabric = await make_fabric(plan)
     try:
         await fabric.start()
+        await fabric.settle()
         yield fabric
         require(not any(broker.panics() for broker in fabric.brokers), "a broker has panicked")
     except Exception as error:
@@ -233,7 +230,7 @@ def numbered(count, size=0):
 async def send_all(device, topic, payloads):
     """Publishes messages with QoS 1, which must be acknowledged."""
     for payload in payloads:
-        brokers.same(await device.publish(Message(topic, payload, 1)), 0, f"the answer to a message on {topic}")
+        same(await device.publish(Message(topic, payload, 1)), 0, f"the answer to a message on {topic}")
 
 
 async def payloads_before_mark(reader, broker, topic):

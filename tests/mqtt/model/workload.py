@@ -14,11 +14,11 @@ import asyncio
 import itertools
 import time
 
-from brokers import same
-from mesh import Violation, until
 from oracle import Oracle
-from packets import Message
 from session import NEVER, WILL_PAYLOAD, Session
+from support.packets import Message
+from support.polling import until
+from support.verdicts import Violation, same
 from testbed import SERVER
 
 CHANNELS = 3

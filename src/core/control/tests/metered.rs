@@ -48,3 +48,41 @@ fn a_lost_record_is_repaired_without_a_rest() {
     pass_seconds(&mut world, 4 * PRESENCE_COMPARE_MS / 1_000);
     assert_eq!(world.remote_targets(0, "tenantA", "y").len(), 1);
 }
+
+/// Returns two brokers that are no neighbours, with a subscriber at the second. Only the edge of the first is metered.
+fn far_world() -> World {
+    let mut world = World::with_metered_edges(&EDGES, &[EDGES[0].0]);
+    world.edges.iter().flatten().filter(|edge| edge.key() == EdgeKey(0)).for_each(|edge| edge.set_metered(true));
+    (0..EDGES.len()).for_each(|edge| world.up(edge));
+    world.nodes[0].close_session(7);
+    world.subscriber(2, "tenantA", "x");
+    pass_seconds(&mut world, 120);
+    world
+}
+
+#[test]
+fn a_broker_behind_a_metered_edge_rarely_asks_far_brokers_and_learns_their_changes() {
+    let mut world = far_world();
+    let routed = world.routed;
+    pass_seconds(&mut world, METERED_REST_MS / 2_000);
+    assert_eq!(world.routed, routed);
+    for subject in ["y", "z"] {
+        world.subscriber(2, "tenantA", subject);
+        assert_eq!(world.remote_targets(1, "tenantA", subject).len(), 1);
+        pass_seconds(&mut world, METERED_LEASE_MS / 1_000 + 60);
+    }
+}
+
+#[test]
+fn changes_during_a_far_cut_arrive_when_it_ends() {
+    let mut world = far_world();
+    world.down(1);
+    world.subscriber(2, "tenantA", "y");
+    pass_seconds(&mut world, 120);
+    world.up(1);
+    pass_seconds(&mut world, 2);
+    assert_eq!(world.remote_targets(1, "tenantA", "y").len(), 1);
+    let routed = world.routed;
+    pass_seconds(&mut world, 120);
+    assert_eq!(world.routed, routed);
+}

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::stream::{Pull, Start, Update};
+use super::stream::{LONG_LEASE, Pull, Start, Update};
 use super::{Change, List, Sum};
 use crate::limits::{
     INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_RENEW_MS, INTEREST_RESEND_MS, INTEREST_RETRY_MS,
@@ -52,7 +52,7 @@ pub(crate) struct Pulled {
     retry_ms: u64,
     /// True if the origin has not answered the last renewal yet.
     renewing: bool,
-    /// True if the last request has got the long lease of a metered edge.
+    /// True if the last request has got the long lease of a neighbour on a metered edge.
     has_long_lease: bool,
 }
 
@@ -198,7 +198,7 @@ impl Pulled {
     }
 
     const fn renew_ms(&self) -> u64 {
-        if self.has_long_lease { METERED_REST_MS } else { INTEREST_RENEW_MS }
+        if self.has_long_lease || self.next & LONG_LEASE != 0 { METERED_REST_MS } else { INTEREST_RENEW_MS }
     }
 
     /// Returns the request that ends the stream.

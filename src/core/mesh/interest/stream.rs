@@ -4,7 +4,7 @@
 //! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
 //! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of
 //! unacknowledged ones. If an acknowledgement is late, the list is sent again. If the lease is not renewed, the stream
-//! ends.
+//! ends. If one of the two brokers has a metered edge, the lease is long, and the receiver learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,6 +16,10 @@ use crate::limits::{
 };
 use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
+
+/// Bit in the numbers of all messages of a stream that has the long lease of a metered edge. The first message of a stream may have
+/// any number, so receivers that do not know the bit accept it, and renew their lease as often as before.
+pub(crate) const LONG_LEASE: u64 = 1 << 48;
 
 /// Request of a broker to an origin: to begin, continue or end a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,9 +185,20 @@ impl Streams {
         true
     }
 
-    /// Gives a broker that has just made a request the long lease of a metered edge.
-    pub(crate) fn extend_lease(&mut self, puller: BrokerIndex, now: Time) {
-        if let Some(stream) = self.streams.get_mut(&puller) {
+    /// Gives a broker that has just made a request the long lease of a metered edge, if its stream has one or if `is_neighbour` is
+    /// true. A stream that has sent nothing yet gets one if `is_metered` says so.
+    pub(crate) fn extend_lease(
+        &mut self,
+        puller: BrokerIndex,
+        is_neighbour: bool,
+        is_metered: impl FnOnce() -> bool,
+        now: Time,
+    ) {
+        let Some(stream) = self.streams.get_mut(&puller) else { return };
+        if stream.sent == 0 && is_metered() {
+            (stream.sent, stream.acked) = (LONG_LEASE, LONG_LEASE);
+        }
+        if is_neighbour || stream.sent & LONG_LEASE != 0 {
             stream.lease = now.plus_millis(METERED_LEASE_MS);
         }
     }

@@ -1,4 +1,4 @@
-"""A link with a delay and a rate, which can be cut. It carries the datagrams of Glocal, and connections of TCP."""
+"""Links that a test can cut. A `Link` carries the datagrams of Glocal. A `Wire` also has a delay, and carries connections of TCP."""
 
 import asyncio
 import collections
@@ -6,13 +6,58 @@ import contextlib
 import socket
 from collections.abc import Callable
 
-from stores import Link
-
 # A router drops a datagram that would wait longer than this.
 QUEUE_SECONDS = 1
 SEGMENT_BYTES = 4096
 # The buffers of loopback would hide a slow link for minutes.
 BUFFER_BYTES = 32 * 1024
+
+
+class Link:
+    """Passes the datagrams of a site. While it is cut, it drops them without a word."""
+
+    def __init__(self):
+        self.is_cut = False
+        # Rate of each direction, or None for no limit.
+        self.bytes_per_second = None
+
+    def relay_to(self, port):
+        """Returns a port that leads to this one."""
+        # Each port of the dialler has a socket of its own towards the other end.
+        flows = {}
+
+        def forward(data, dialler):
+            if dialler not in flows:
+                flows[dialler] = self.listen(lambda answer, _: front.sendto(answer, dialler))
+            flows[dialler].sendto(data, ("127.0.0.1", port))
+
+        front = self.listen(forward)
+        return front.getsockname()[1]
+
+    def listen(self, on_datagram):
+        udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
+        udp.bind(("127.0.0.1", 0))
+        udp.setblocking(False)
+
+        loop = asyncio.get_running_loop()
+        free_at = 0
+
+        def read():
+            nonlocal free_at
+            with contextlib.suppress(BlockingIOError, ConnectionError):
+                while True:
+                    data, sender = udp.recvfrom(65536)
+                    if self.is_cut:
+                        continue
+                    if self.bytes_per_second:
+                        free_at = max(free_at, loop.time()) + len(data) / self.bytes_per_second
+                        loop.call_at(free_at, on_datagram, data, sender)
+                    else:
+                        on_datagram(data, sender)
+
+        loop.add_reader(udp, read)
+        return udp
 
 
 class Way:

@@ -38,7 +38,7 @@ commonName = optional
 
 
 def openssl(*arguments):
-    done = subprocess.run(["openssl", *map(str, arguments)], capture_output=True, text=True)
+    done = subprocess.run(["openssl", *map(str, arguments)], capture_output=True, text=True, check=False)
     if done.returncode != 0:
         sys.exit(f"openssl {arguments[0]} failed: {done.stderr.strip()}")
 

@@ -5,9 +5,22 @@ import contextlib
 import itertools
 import socket
 
-import packets
-from mesh import PATIENCE_SECONDS, Violation
-from packets import CONNACK, DISCONNECT, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, SUBACK, UNSUBACK
+from support import packets
+from support.packets import (
+    CONNACK,
+    DISCONNECT,
+    PINGREQ,
+    PINGRESP,
+    PUBACK,
+    PUBCOMP,
+    PUBLISH,
+    PUBREC,
+    PUBREL,
+    SUBACK,
+    UNSUBACK,
+)
+from support.polling import PATIENCE_SECONDS
+from support.verdicts import Violation
 
 
 class Closed(Violation):

@@ -4,7 +4,7 @@ import asyncio
 import time
 import traceback
 
-from mesh import PATIENCE_SECONDS
+from support.polling import PATIENCE_SECONDS
 
 
 async def check(function, *arguments, seconds=3 * PATIENCE_SECONDS):

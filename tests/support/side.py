@@ -4,11 +4,12 @@ import base64
 import contextlib
 import hashlib
 import json
-import time
 
-from connection import Connection
+from support.polling import wait_for
+from support.raw_nats import Connection
 
 SECOND_NS = 1_000_000_000
+HOUR_NS = 3_600 * SECOND_NS
 # A pull that expects no message waits this long. On a busy machine it may miss a message too many, but never invents one.
 GLANCE_NS = 20_000_000
 STREAM_STATE = ("messages", "bytes", "first_seq", "last_seq", "num_subjects", "consumer_count")
@@ -34,6 +35,11 @@ def header(message, name):
     """Returns the value of a header, or None."""
     lines = (line.partition(":") for line in message.headers.decode("latin-1").split("\r\n"))
     return next((value.strip() for key, _, value in lines if key == name), None)
+
+
+def header_block(headers, status_text=""):
+    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+    return f"NATS/1.0{status_text}\r\n{lines}\r\n".encode("latin-1") if lines or status_text else b""
 
 
 def content(subject, headers, payload):
@@ -63,7 +69,7 @@ class Side:
         self.connect()
 
     def connect(self):
-        self.connection = Connection(self.server)
+        self.connection = Connection.to_server(self.server)
         await_streams(self.connection)
         self.api = self.connection.api
         prefix = "$JS.EVENT.ADVISORY.CONSUMER"
@@ -91,7 +97,7 @@ class Side:
     def pull(self, consumer, **request):
         """Returns the messages of one pull. It ends with the last message of its batch, or with a status."""
         subject = f"$JS.API.CONSUMER.MSG.NEXT.{self.stream}.{consumer}"
-        inbox = self.connection.send(subject, json.dumps(request).encode())
+        inbox = self.connection.start_request(subject, json.dumps(request).encode())
         while len(inbox) < request["batch"] and all(message.reply for message in inbox):
             self.connection.read()
         return [message for message in inbox if message.reply]
@@ -124,12 +130,12 @@ class Side:
     def copy_once(self, patience_s):
         """Lets a copy ask for the stream, and deletes that copy with its consumer."""
         name = "c" + self.stream[1:10]
-        deadline = time.monotonic() + patience_s
 
         def await_consumers(count):
-            while self.api(f"STREAM.INFO.{self.stream}")["state"]["consumer_count"] != count:
-                assert time.monotonic() < deadline, f"the stream does not get {count} consumers"
-                time.sleep(0.01)
+            def has_consumers():
+                return self.api(f"STREAM.INFO.{self.stream}")["state"]["consumer_count"] == count
+
+            wait_for(f"the stream has {count} consumers", has_consumers, patience_s)
 
         self.api(f"STREAM.CREATE.{name}", {"name": name, "sources": [{"name": self.stream}]})
         await_consumers(1)
@@ -165,11 +171,9 @@ class Side:
 
 def await_streams(connection):
     """Waits until a server that has just started serves streams."""
-    deadline = time.monotonic() + 60
-    while True:
+
+    def serves():
         answer = connection.request_within(1, "$JS.API.INFO", b"")
-        if answer and not status(answer) and "error" not in json.loads(answer.payload):
-            return
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"the server has no streams: {answer}")
-        time.sleep(0.02)
+        return answer and not status(answer) and "error" not in json.loads(answer.payload)
+
+    wait_for("the server has streams", serves, 60)

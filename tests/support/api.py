@@ -5,7 +5,9 @@ import contextlib
 import json
 
 import nats
-from mesh import require, until
+
+from support.polling import until
+from support.verdicts import require
 
 UNAVAILABLE = 10008
 REQUEST_SECONDS = 2

@@ -1,13 +1,16 @@
 """Servers that the comparison drives: a nats-server of its own, or one that somebody describes on the command line."""
 
+import contextlib
 import os
 import pathlib
 import signal
 import socket
 import subprocess
-import time
 
-import pki
+from support import pki
+from support.commands import free_port
+from support.polling import wait_for
+from support.raw_nats import address_of
 
 DENIED = "denied.subject"
 REFERENCE_CONFIG = """
@@ -32,12 +35,6 @@ authorization {{
 """
 
 
-def free_port():
-    """A port that no other test gets, also while the server restarts."""
-    repository = pathlib.Path(__file__).resolve().parents[2]
-    return int(subprocess.check_output(["bash", "-c", "source run/lib.sh && free_ports 1"], cwd=repository))
-
-
 class Server:
     """A server that can be reached, and, when there is a command for it, started, ended and signalled by process id."""
 
@@ -57,21 +54,17 @@ class Server:
         with open(self.log or os.devnull, "ab") as log:
             self.process = subprocess.Popen(self.command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
         host, port = self.address()
-        deadline = time.monotonic() + seconds
-        while True:
+
+        def listens():
             if self.process.poll() is not None:
                 raise RuntimeError(f"{self.name} ended with {self.process.returncode}: {self.tail()}")
-            try:
-                socket.create_connection((host, port), 1).close()
-                return
-            except OSError:
-                if time.monotonic() > deadline:
-                    raise RuntimeError(f"{self.name} does not listen on {port}: {self.tail()}") from None
-                time.sleep(0.02)
+            with contextlib.suppress(OSError), socket.create_connection((host, port), 1):
+                return True
+
+        wait_for(lambda: f"{self.name} listens on {port}: {self.tail()}", listens, seconds)
 
     def address(self):
-        host, _, port = self.url.partition("://")[2].rpartition(":")
-        return host, int(port)
+        return address_of(self.url)
 
     def tail(self):
         return pathlib.Path(self.log).read_text(errors="replace")[-600:] if self.log else ""

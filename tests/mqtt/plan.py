@@ -1,0 +1,15 @@
+"""The two brokers that run/tests/mqtt_test.sh has planned."""
+
+import os
+
+from support.broker import Broker
+from support.fabric import Fabric
+
+IS_STORED = os.environ.get("IS_STORED") == "true"
+
+
+def planned_fabric():
+    """Only the plant allows TLS 1.2."""
+    hub = Broker("hub", "home", ["GLOCAL_MQTT_TLS12=false"])
+    plant = Broker("plant", "plant", ["GLOCAL_MQTT_TLS12=true"])
+    return Fabric([hub, plant])
