@@ -35,8 +35,8 @@ done
 
 # shellcheck source=run/lib.sh
 source run/lib.sh
-# shellcheck source=run/steps-lib.sh
-source run/steps-lib.sh
+# shellcheck source=run/lib/steps.sh
+source run/lib/steps.sh
 FUZZ=$TARGET_DIR/fuzz
 
 # The flags are those of cargo-fuzz without a sanitizer, which would find nothing in safe Rust.

@@ -111,10 +111,10 @@ UNBUILT=()
 export TEST_SEED=${TEST_SEED:-$((SRANDOM % 1000000000))}
 # shellcheck source=run/lib.sh
 source run/lib.sh
-# shellcheck source=run/machine-lib.sh
-source run/machine-lib.sh
-# shellcheck source=run/steps-lib.sh
-source run/steps-lib.sh
+# shellcheck source=run/lib/machine.sh
+source run/lib/machine.sh
+# shellcheck source=run/lib/steps.sh
+source run/lib/steps.sh
 HOP_BIN=${HOP_BIN:-$TARGET_DIR/release/examples/hop}
 
 # require_machine NEED…: sets up the machine, and fails if it still lacks something.

@@ -5,8 +5,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-# shellcheck source=run/machine-lib.sh
-source "$REPO/run/machine-lib.sh"
+# shellcheck source=run/lib/machine.sh
+source "$REPO/run/lib/machine.sh"
 # shellcheck source=run/package/arch-lib.sh
 source "$REPO/run/package/arch-lib.sh"
 # shellcheck source=run/package/pack-lib.sh

@@ -39,10 +39,10 @@ done
 
 # shellcheck source=run/lib.sh
 source run/lib.sh
-# shellcheck source=run/machine-lib.sh
-source run/machine-lib.sh
-# shellcheck source=run/steps-lib.sh
-source run/steps-lib.sh
+# shellcheck source=run/lib/machine.sh
+source run/lib/machine.sh
+# shellcheck source=run/lib/steps.sh
+source run/lib/steps.sh
 choose_lean_build
 export CHECK_BOUNDS=0 ALL_CLIENTS=0 REVOCATION_STEPS=3
 # The same cases in each run find little that is new. 'run/long.sh models' tries all of them, with a new seed.

@@ -8,12 +8,12 @@ NEEDS_BUILD=true
 [ -z "${MESH_BIN:-}" ] || NEEDS_BUILD=false
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$HERE/../join-lib.sh"
-# shellcheck source=run/forward-lib.sh
-source "$HERE/../forward-lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$HERE/../netns-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$HERE/../lib/join.sh"
+# shellcheck source=run/lib/forward.sh
+source "$HERE/../lib/forward.sh"
+# shellcheck source=run/lib/netns.sh
+source "$HERE/../lib/netns.sh"
 # shellcheck source=run/bench/fairness/link-lib.sh
 source "$HERE/fairness/link-lib.sh"
 

@@ -9,8 +9,8 @@ BUILD=()
 [ -n "${MESH_BIN:-}" ] || BUILD+=(--bin glocal)
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$HERE/../netns-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$HERE/../lib/netns.sh"
 
 usage() {
     cat <<'END'

@@ -6,8 +6,8 @@ BUILD=true
 [ -z "${MESH_BIN:-}" ] || BUILD=false
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 usage() {
     cat <<'END'

@@ -8,8 +8,8 @@ NEEDS_BUILD=true
 [ -z "${MESH_BIN:-}" ] || NEEDS_BUILD=false
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$HERE/../netns-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$HERE/../lib/netns.sh"
 # shellcheck source=run/bench/peers/brokers-lib.sh
 source "$HERE/peers/brokers-lib.sh"
 # shellcheck source=run/bench/fairness/link-lib.sh

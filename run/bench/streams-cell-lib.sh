@@ -2,8 +2,8 @@
 # The parts 'cell', 'neighbours' and 'takeover' of run/bench/streams.sh: streams on PostgreSQL. Sourced, never run.
 # shellcheck disable=SC2034,SC2153,SC2317 # variables and parts are shared with the script that sources this
 
-# shellcheck source=run/postgres-lib.sh
-source "$REPO/run/postgres-lib.sh"
+# shellcheck source=run/lib/postgres.sh
+source "$REPO/run/lib/postgres.sh"
 
 declare -gA AT PID
 CELL_NODES=(region-a-broker region-a-second)

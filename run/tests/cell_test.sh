@@ -4,8 +4,8 @@ set -euo pipefail
 HERE=$(dirname "${BASH_SOURCE[0]}")
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
-# shellcheck source=run/postgres-lib.sh
-source "$HERE/../postgres-lib.sh"
+# shellcheck source=run/lib/postgres.sh
+source "$HERE/../lib/postgres.sh"
 
 usage() {
     cat <<'END'

@@ -3,8 +3,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 usage() { say 'usage: run/tests/export_test.sh [--large]    --large adds 300 MB, kills both commands, and checks their memory'; }
 
@@ -50,6 +50,10 @@ check 'a torn file is refused with its line' fails_with 'log.jsonl:2' on new imp
 head -n 1 "$RUN/log.jsonl" >"$OUT/streams/log.jsonl"
 check 'so is a short one' fails_with 'has 1 messages' on new import "$OUT" --stream log
 check 'clients do not see such a stream' fails_with . on new stream get log
+check 'a second export does not call it exported' fails_with 'earlier export is damaged' on app export "$OUT"
+sed 2d "$RUN/log.jsonl" >"$OUT/streams/log.jsonl"
+check 'a file with a gap is refused' fails_with 'has 2 messages' on new import "$OUT" --stream log
+check 'before its stream exists, so that a repaired file can fill it' fails_with 'not found|no stream' on new stream info log
 head -c 2000 "$RUN/log.jsonl" >"$OUT/streams/log.jsonl"
 sed -i 's/"count": 3/"count": null/' "$OUT/streams/log.json"
 check 'an interrupted export is not imported' fails_with 'not complete' on new import "$OUT"

@@ -8,10 +8,10 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$REPO/run/netns-lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$REPO/run/lib/netns.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 need_netns
 need_tool openssl

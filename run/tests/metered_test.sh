@@ -5,8 +5,8 @@ set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$HERE/../join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$HERE/../lib/join.sh"
 
 temporary_hosts metered
 

@@ -6,8 +6,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../netns-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/netns.sh"
 need_binary
 need_netns
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # The routine work of the manual, with three sites under MQTT traffic: one opens later, one is replaced, and one closes and opens again.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/recovery.sh"
 
 usage() {
     cat <<'END'

@@ -3,8 +3,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=run/postgres-lib.sh
-source "$REPO/run/postgres-lib.sh"
+# shellcheck source=run/lib/postgres.sh
+source "$REPO/run/lib/postgres.sh"
 
 usage() {
     cat <<'END'

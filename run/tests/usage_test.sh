@@ -3,8 +3,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 usage() {
     cat <<'END'
@@ -32,6 +32,7 @@ ports_of() { say --host 127.0.0.1 --port "$1" --nats-port $(($1 + 2)) --http-por
 
 report() { on hq usage "${DAYS[@]}" --json "$@" 2>/dev/null || true; }
 is_exact() {
+    # shellcheck disable=SC2016 # a variable of jq
     local counted='.rows[] | select(.tenant == $ARGS.positional[0] and (.removed | not))
         | with_entries(select(.value != 0 and (.key | test("^(accepted|delivered|fetched|refused|not_stored)"))))'
     same "$(report "${@:2}" | jq -cS "$counted" --args "$1")" "$(jq -cS . "$RUN/$1.counts")"

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use glocal_client::StreamInfo;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -66,7 +66,10 @@ impl Args {
         let streams = self.stream.iter().filter(|name| !all.contains(name));
         let buckets = self.bucket.iter().filter(|name| !all.iter().any(|stream| is_bucket(stream, name)));
         if let Some(unknown) = streams.chain(buckets).next() {
-            return Err(with_hint(anyhow!("{place} has no '{unknown}'"), "nothing was changed; check the name"));
+            return Err(with_hint(
+                anyhow!("{place} has no '{unknown}'"),
+                "nothing was changed; name streams with --stream, and buckets with --bucket",
+            ));
         }
         if !self.stream.is_empty() || !self.bucket.is_empty() {
             all.retain(|stream| self.stream.contains(stream) || self.bucket.iter().any(|name| is_bucket(stream, name)));
@@ -88,7 +91,7 @@ pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
         failures += usize::from(!report(home, &info.config.name, "exported", result)?);
     }
     if home.site().is_none() && !home.json {
-        note("what only a site has needs an export of its own, with --site");
+        note("if your tenant has sites with streams of their own, export each with --site");
     }
     conclude(names.len(), failures)
 }
@@ -96,6 +99,10 @@ pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
 async fn export_one(home: &Home, layout: &Layout, info: &StreamInfo) -> anyhow::Result<u64> {
     let name = &info.config.name;
     if let Some(count) = read_stream::finished(layout, info)? {
+        if Kind::of(name).0 != Kind::Objects {
+            let advice = "the earlier export is damaged; use a new directory";
+            line::Lines::check(&layout.path(name, ".jsonl"), count).context(advice)?;
+        }
         complain("note", &format!("{name} was exported before, and stays as it was then"));
         return Ok(count);
     }
@@ -136,6 +143,7 @@ fn report(home: &Home, stream: &str, verb: &str, result: anyhow::Result<u64>) ->
         Ok(count) => (Some(count), None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
+    let error = error.map(|text| text.strip_prefix(&format!("stream {stream}: ")).unwrap_or(&text).to_owned());
     if let Some(error) = error.as_ref().filter(|_| !home.json) {
         complain("error", &format!("{} {name}: {error}", kind.noun()));
         return Ok(false);

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use glocal_enroll::Chain;
 use glocal_enroll::api::{self, ClientInfo};
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 
 use super::control::tenant_id;
 use super::output::{Out, complain, note};

@@ -14,7 +14,7 @@ use glocal_controller::issuer::Issuer;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_fabric::apply::now;
-use glocal_fabric::diff::{join, some};
+use glocal_fabric::words::{join, some};
 use glocal_fabric::{Action, ApplyError, Plan, pki};
 use glocal_node::ops::protocol::status::Status;
 use glocal_node::ops::protocol::{ReloadReport, Request};
@@ -134,7 +134,7 @@ impl Control {
     fn check_root_key(&self, file: Option<&Path>) -> anyhow::Result<()> {
         let (Some(file), Some(pem)) = (file, &self.root_key) else { return Ok(()) };
         let key = pki::key_from_pem(pem).with_context(|| format!("--root-key: '{}'", file.display()))?;
-        let roots = glocal_fabric::issue::read_certificates(&self.directory.path("root/root.pem"))?;
+        let roots = glocal_fabric::key_files::read_certificates(&self.directory.path("root/root.pem"))?;
         let fits = roots.iter().any(|root| pki::key_fits(&key, root));
         anyhow::ensure!(fits, "--root-key: '{}' is not the key of this fabric's root", file.display());
         Ok(())

@@ -23,8 +23,8 @@ use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::device::KeyKind;
 use glocal_enroll::{Applicant, EnrollError, Renewal, Token, renew, renew_if_needed, with_proxy};
-use glocal_fabric::diff::some;
 use glocal_fabric::plan::{label_name, tenant_name};
+use glocal_fabric::words::some;
 
 use self::folder::Folder;
 pub(crate) use self::folder::{device_options, is_marked_as_device, mark_as_device};

@@ -8,9 +8,9 @@ use anyhow::Context;
 use glocal_core::access::bundle::Bundle;
 use glocal_core::name::TenantId;
 use glocal_fabric::apply::{APPLIED_PLAN, Hit, now};
-use glocal_fabric::diff::join;
 use glocal_fabric::inspect::date;
 use glocal_fabric::plan::{NodePlan, tenant_name};
+use glocal_fabric::words::join;
 use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan, Renew, apply_at, bundle};
 use serde_json::{Value, json};
 
@@ -18,6 +18,7 @@ use self::show::{show, texts};
 use super::failure::{new_path, with_hint};
 use super::output::{self, Out};
 use super::sites;
+use glocal_fabric::plan::sections_of;
 
 mod adopt;
 mod away;
@@ -349,7 +350,7 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         out.line(&format!("  broker {}  {} on {} ({ports})", node.id, node.role.as_str(), node.listen))?;
         let resigner = if applied.resigner.as_ref() == Some(&node.id) { "; renews the bundle" } else { "" };
         out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;
-        let tenants = join(bundle::sections_of(plan, &node.id).iter());
+        let tenants = join(sections_of(plan, &node.id).iter());
         out.line(&format!("         serves {}", if tenants.is_empty() { "no tenant" } else { &tenants }))?;
         if let Some(tenants) = splits.get(&node.id) {
             out.line(&format!("         its loss splits {}; an edge around it prevents this", join(tenants.iter())))?;
@@ -432,7 +433,7 @@ fn document(plan: &Plan, applied: &Applied, events: &[Event]) -> Value {
     let node = |node: &NodePlan| {
         json!({
             "name": node.id.to_string(),
-            "tenants": texts(&bundle::sections_of(plan, &node.id)),
+            "tenants": texts(&sections_of(plan, &node.id)),
             "splits": texts(splits.get(&node.id).map_or(&[][..], Vec::as_slice)),
         })
     };

@@ -16,11 +16,11 @@ use glocal_core::text::hex;
 use glocal_enroll::Token;
 use glocal_enroll::api::{Extras, Purpose};
 use glocal_fabric::Plan;
-use glocal_fabric::diff::join;
 use glocal_fabric::pki::{self, PublicKey};
 use glocal_fabric::plan::{
     Away, ENROLL_PORT_DEFAULT, NodePlan, label_name, loopback, node_name, tenant_name, without_final_dot,
 };
+use glocal_fabric::words::join;
 use glocal_node::streams::missing_streams;
 use serde_json::json;
 

@@ -97,7 +97,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         if let Some(order) = self.utf16 {
             self.complete_utf16(&mut bytes, order).await?;
             let invalid = |_| anyhow!("line {} of standard input is not valid UTF-16", self.number);
-            bytes = order.decode(&bytes).map_err(|valid| with_hint(invalid(valid), OTHER_ENCODING))?.into_bytes();
+            bytes =
+                order.decode(&bytes).map_err(|broken| with_hint(invalid(broken.before), OTHER_ENCODING))?.into_bytes();
         }
         self.check_line_end(&bytes)?;
         bytes.pop_if(|last| *last == b'\n');

@@ -7,7 +7,8 @@ use anyhow::Context;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::explain::{Explanation, explain};
 use glocal_fabric::inspect::{Certificate, date, inspect};
-use glocal_fabric::issue::{self, read_certificates};
+use glocal_fabric::issue;
+use glocal_fabric::key_files::{self, read_certificates};
 use glocal_fabric::pki::{LeafKind, LeafRequest};
 use glocal_fabric::{bundle, plan};
 use serde_json::{Value, json};
@@ -184,7 +185,7 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
         (None, Some(certificate), Some(key)) => (certificate, key),
         _ => return Err(usage("no CA is given", "give --region-ca DIR, or --ca FILE with --ca-key FILE")),
     };
-    let (_, own_region) = issue::open_ca(&certificate, &key)?;
+    let (_, own_region) = key_files::open_ca(&certificate, &key)?;
     let region = args.region.or(own_region).ok_or_else(|| {
         usage(format!("{}: does not name a region", certificate.display()), "give the region with --region")
     })?;
@@ -301,7 +302,7 @@ fn verify(args: &VerifyArgs) -> anyhow::Result<ExitCode> {
     let presented = read_certificates(&args.file)?;
     let root = ROOT.given_or_near(args.root.as_deref(), &args.file)?;
     let bundle_path = BUNDLE.given_or_near(args.bundle.as_deref(), &args.file)?;
-    let roots = issue::read_roots(&root)?;
+    let roots = key_files::read_roots(&root)?;
     let envelope = bundle::read(&bundle_path)?;
     let answer = explain(&presented, &roots, &envelope, glocal_fabric::apply::now());
     let mut out = Out::new();

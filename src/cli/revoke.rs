@@ -16,8 +16,8 @@ use glocal_enroll::Chain;
 use glocal_enroll::api::TokenInfo;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::Revocations;
-use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::node_name;
+use glocal_fabric::words::{join, some};
 use serde_json::json;
 
 use super::control::{Control, WaitArgs, advised, tenant_id, with_tenant_id};
@@ -130,9 +130,10 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     match Holder::agent(text) {
         Ok(Holder::Agent(tenant, place)) => Ok((tenant, place)),
         Ok(Holder::Broker(_)) => Err(usage("this is a broker", "use --broker")),
-        Err(mistake) => {
-            Err(usage(mistake, "name one client, such as acme/plant/press-7; 'glocal token list --json' has the names"))
-        }
+        Err(mistake) => Err(usage(
+            mistake.to_string(),
+            "name one client, such as acme/plant/press-7; 'glocal token list --json' has the names",
+        )),
     }
 }
 

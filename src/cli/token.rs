@@ -13,9 +13,9 @@ use glocal_enroll::api::{self, CreatedToken, Extras, NewToken, Purpose, TokenInf
 use glocal_enroll::{Chain, Controller, EnrollError, Token};
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
-use glocal_fabric::bundle::{sections_of, tenants_of};
-use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::{NodePlan, loopback, node_name};
+use glocal_fabric::plan::{sections_of, tenants_of};
+use glocal_fabric::words::{join, some};
 use serde_json::json;
 
 use super::connect::ConnectArgs;

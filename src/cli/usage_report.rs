@@ -26,9 +26,10 @@ Examples:
   glocal usage --here                                 only this machine's broker; needs no controller
 
 On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own tenant, as its
-administrator. Days are those of UTC. The figures of today are about a minute old.
+administrator. Days are those of UTC. The figures of today are about a minute old, and older for a broker
+that is off or cut off.
 
-Exit codes: 0 the figures are complete, 1 days are missing or marked, or the report has failed, 2 wrong usage.";
+Exit codes: 0 all finished days are complete, 1 days are missing or marked, or the report has failed, 2 wrong usage.";
 
 /// Number of gaps that the warnings name.
 const GAPS_SHOWN: usize = 20;
@@ -91,7 +92,10 @@ impl Args {
         if usize::try_from(to.0 - from.0).is_ok_and(|days| days < USAGE_DAYS_MAX) {
             return Ok((from, to));
         }
-        Err(usage(format!("from {from} to {to} is no range of 1 to {USAGE_DAYS_MAX} days"), "check --from and --to"))
+        Err(usage(
+            format!("from {from} to {to} is no range of 1 to {USAGE_DAYS_MAX} days"),
+            "check --from and --to; the first day comes first",
+        ))
     }
 
     /// Returns the division, and the name of its column.
@@ -191,7 +195,8 @@ fn cells(row: &ReportRow, by: By, columns: &[&str], is_csv: bool) -> Vec<String>
 fn tell(report: &Report) {
     let Report { from, to, .. } = report;
     let state = if report.rows.is_empty() { "nothing was counted" } else { "usage" };
-    let ongoing = if report.ongoing { "; the period is not over, and the last minute is not counted yet" } else { "" };
+    let ongoing =
+        if report.ongoing { "; today is not over, and has what the brokers have reported so far" } else { "" };
     let since = report.counted_since.as_ref().map(|day| format!("; the records begin on {day}")).unwrap_or_default();
     complain("note", &format!("{state} from {from} to {to} in UTC{since}{ongoing}"));
     for gap in report.gaps.iter().take(GAPS_SHOWN) {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Client;
+use crate::address::{Address, Scheme};
 use crate::connection::serve_attached;
 use crate::error::ConnectError;
 use crate::establish::{Established, exchange_hello};
-use crate::options::{Address, ConnectOptions, Scheme};
+use crate::options::ConnectOptions;
 use crate::state::{Inner, Session};
 use crate::transport::Dialled;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::jetstream::StatusLine;
 
+use crate::address::Address;
 use crate::dial::DialError;
-use crate::options::Address;
 
 /// Error of [`crate::Client::connect`].
 #[derive(Debug, thiserror::Error)]

@@ -11,8 +11,9 @@ use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout_at};
 
+use crate::address::Address;
 use crate::error::ConnectError;
-use crate::options::{Address, ConnectOptions};
+use crate::options::ConnectOptions;
 use crate::race::{race, race_targets};
 use crate::state::Session;
 use crate::tls;

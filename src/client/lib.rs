@@ -43,6 +43,7 @@
 //! # }
 //! ```
 
+mod address;
 mod attach;
 mod backlog;
 mod buckets;
@@ -55,10 +56,12 @@ mod lookup;
 mod message;
 mod mqtt;
 mod nats;
+mod notices;
 mod options;
 mod outbox;
 mod publish;
 mod race;
+mod refused_certificate;
 mod request;
 mod seal;
 mod state;
@@ -70,6 +73,7 @@ mod tls;
 mod transport;
 mod unreached;
 
+pub use address::{Address, AddressError, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Scheme};
 pub use buckets::{
     BucketConfig, BucketError, BucketInfo, BucketKind, Change, Condition, Download, Entry, KeyValue, Names, ObjectInfo,
     ObjectLink, ObjectMeta, ObjectStore, Part, Upload, Watch, WatchFrom, Watched,
@@ -86,10 +90,7 @@ pub use message::{Message, Publish, Published};
 pub use mqtt::MqttLink;
 #[doc(hidden)]
 pub use nats::NatsSession;
-pub use options::{
-    Address, AddressError, Buffering, ConnectOptions, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Identity, Overflow,
-    PemSource, Reconnect, Scheme, Timeouts, retired_roots_file,
-};
+pub use options::{Buffering, ConnectOptions, Identity, Overflow, PemSource, Reconnect, Timeouts, retired_roots_file};
 #[doc(hidden)]
 pub use race::dial_host;
 pub use request::Replies;

@@ -12,8 +12,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::address::Address;
 use crate::error::ConnectError;
-use crate::options::{Address, ConnectOptions};
+use crate::options::ConnectOptions;
 use crate::race::race_targets;
 use crate::tls::{self, TlsConfig};
 use crate::transport::{self, Route};

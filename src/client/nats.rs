@@ -9,9 +9,10 @@ use glocal_core::limits::NATS_GREETING_BYTES_MAX;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Join};
 use tokio::time::{Instant, timeout_at};
 
+use crate::address::{Address, Scheme};
 use crate::error::ConnectError;
 use crate::establish::race_addresses;
-use crate::options::{Address, ConnectOptions, Scheme};
+use crate::options::ConnectOptions;
 use crate::tls;
 use crate::transport::{self, Reader, Route, Writer};
 

@@ -2,145 +2,13 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::limits;
 use glocal_core::name::Class;
 
+use crate::address::Address;
 use crate::dial::Proxy;
-use crate::error::ConnectError;
-
-/// Native TLS/TCP port of a broker when an address has none.
-pub const DEFAULT_TLS_PORT: u16 = 32010;
-/// Native QUIC port of a broker when an address has none.
-pub const DEFAULT_QUIC_PORT: u16 = 32011;
-
-/// Transport protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Scheme {
-    /// TLS 1.3 over TCP.
-    Tls,
-    /// QUIC: one bidirectional stream.
-    Quic,
-}
-
-/// A broker's address: `host:port`, `tls://host:port` or `quic://host:port`. IPv6 addresses are in brackets. Without a
-/// port, the default of the scheme applies.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Address {
-    scheme: Scheme,
-    host: String,
-    port: u16,
-    proxy: Option<Arc<Proxy>>,
-}
-
-impl Address {
-    /// Makes an address. The host is a DNS name or an IP address without brackets.
-    pub fn new(scheme: Scheme, host: impl Into<String>, port: u16) -> Self {
-        Self { scheme, host: host.into(), port, proxy: None }
-    }
-
-    /// Returns this address with a proxy on the way to it. A proxy carries no QUIC, so such an address must be one of its exceptions.
-    #[must_use]
-    pub fn through(self, proxy: Proxy) -> Self {
-        Self { proxy: Some(Arc::new(proxy)), ..self }
-    }
-
-    /// Returns the proxy of [`Self::through`], even if this host is one of its exceptions.
-    #[must_use]
-    pub fn proxy(&self) -> Option<&Proxy> {
-        self.proxy.as_deref()
-    }
-
-    /// Returns the transport protocol.
-    #[must_use]
-    pub const fn scheme(&self) -> Scheme {
-        self.scheme
-    }
-
-    /// Returns the host, without brackets.
-    #[must_use]
-    pub fn host(&self) -> &str {
-        &self.host
-    }
-
-    /// Returns the port.
-    #[must_use]
-    pub const fn port(&self) -> u16 {
-        self.port
-    }
-}
-
-/// Error of parsing an [`Address`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AddressError {
-    /// The scheme is neither `tls` nor `quic`.
-    #[error("unknown scheme '{0}' (use tls:// or quic://)")]
-    Scheme(String),
-    /// The host is missing or malformed.
-    #[error("the host is missing or malformed (use host:port)")]
-    Host,
-    /// The port is not a number from 1 to 65535.
-    #[error("the port is not a number from 1 to 65535")]
-    Port,
-}
-
-impl FromStr for Address {
-    type Err = AddressError;
-
-    fn from_str(text: &str) -> Result<Self, AddressError> {
-        let (scheme, rest) = match text.split_once("://") {
-            None => (Scheme::Tls, text),
-            Some(("tls", rest)) => (Scheme::Tls, rest),
-            Some(("quic", rest)) => (Scheme::Quic, rest),
-            Some((other, _)) => return Err(AddressError::Scheme(other.to_owned())),
-        };
-        let (host, port) = split_host(rest)?;
-        let port = match port {
-            Some(port) => port.parse().ok().filter(|p| *p != 0).ok_or(AddressError::Port)?,
-            None if scheme == Scheme::Quic => DEFAULT_QUIC_PORT,
-            None => DEFAULT_TLS_PORT,
-        };
-        // TLS will use the same type for the name.
-        if rustls_pki_types::ServerName::try_from(host).is_err() {
-            return Err(AddressError::Host);
-        }
-        Ok(Self::new(scheme, host, port))
-    }
-}
-
-fn split_host(text: &str) -> Result<(&str, Option<&str>), AddressError> {
-    if let Some(rest) = text.strip_prefix('[') {
-        let (host, after) = rest.split_once(']').ok_or(AddressError::Host)?;
-        return match after.strip_prefix(':') {
-            Some(port) => Ok((host, Some(port))),
-            None if after.is_empty() => Ok((host, None)),
-            None => Err(AddressError::Host),
-        };
-    }
-    match text.split_once(':') {
-        // An IPv6 address needs brackets, or its last group could be taken for the port.
-        Some((_, port)) if port.contains(':') => Err(AddressError::Host),
-        Some((host, port)) => Ok((host, Some(port))),
-        None => Ok((text, None)),
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = match self.scheme {
-            Scheme::Tls => "tls",
-            Scheme::Quic => "quic",
-        };
-        if self.host.contains(':') {
-            write!(f, "{scheme}://[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{scheme}://{}:{}", self.host, self.port)
-        }
-    }
-}
 
 /// Source of a PEM text. Files are read again for every connection, so that the next reconnect uses a renewed
 /// certificate.
@@ -177,23 +45,7 @@ pub struct Identity {
     pub key: PemSource,
 }
 
-impl Identity {
-    /// Returns the certificate chain in DER, leaf first.
-    ///
-    /// # Errors
-    /// [`ConnectError`] with the file's name.
-    pub fn chain(&self) -> Result<Vec<Vec<u8>>, ConnectError> {
-        crate::tls::chain(self)
-    }
-
-    /// Signs bytes with the private key. The bytes must begin with a label that is unique to their purpose (domain separation).
-    ///
-    /// # Errors
-    /// [`ConnectError`] with the file's name.
-    pub fn sign(&self, bytes: &[u8]) -> Result<Vec<u8>, ConnectError> {
-        crate::tls::sign(self, bytes)
-    }
-}
+impl Identity {}
 
 /// Behaviour after a lost connection.
 #[derive(Clone, Debug)]
@@ -282,15 +134,6 @@ pub fn retired_roots_file(root: &std::path::Path) -> PathBuf {
 }
 
 impl ConnectOptions {
-    /// Reads the trusted roots.
-    ///
-    /// # Errors
-    /// The error of their file.
-    #[doc(hidden)]
-    pub fn root_certificates(&self) -> Result<Vec<rustls_pki_types::CertificateDer<'static>>, crate::ConnectError> {
-        crate::tls::certificates("root certificate", &self.root)
-    }
-
     /// Returns the defaults: no certificate, class `live`, echo and reconnects enabled.
     #[must_use]
     pub fn new(addresses: Vec<Address>, root: PemSource) -> Self {
@@ -335,32 +178,6 @@ impl ConnectOptions {
     pub fn proxy(mut self, proxy: &Proxy) -> Self {
         self.addresses = self.addresses.into_iter().map(|address| address.through(proxy.clone())).collect();
         self
-    }
-
-    /// Returns the TLS configuration of [`crate::Client::connect`] without an ALPN protocol, for another protocol to
-    /// the same brokers. It trusts only brokers of the fabric and never resumes a TLS session.
-    ///
-    /// # Errors
-    /// As [`ConnectOptions::check`].
-    pub fn tls(&self) -> Result<rustls::ClientConfig, ConnectError> {
-        let mut tls = rustls::ClientConfig::clone(&crate::tls::config(self)?.rustls);
-        tls.alpn_protocols.clear();
-        Ok(tls)
-    }
-
-    /// Reads the files and checks that they match, without connecting.
-    ///
-    /// # Errors
-    /// [`ConnectError`] with the file's name.
-    pub fn check(&self) -> Result<(), ConnectError> {
-        for proxy in self.addresses.iter().filter_map(Address::proxy) {
-            proxy.check().map_err(|error| ConnectError::ReadFile {
-                what: "password of the proxy",
-                file: proxy.to_string(),
-                source: error.into(),
-            })?;
-        }
-        crate::tls::config(self).map(drop)
     }
 }
 

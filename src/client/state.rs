@@ -17,9 +17,10 @@ use glocal_wire::control::{self, Control, Welcome};
 use tokio::sync::{Semaphore, broadcast, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use crate::address::Address;
 use crate::backlog::{Backlog, End};
 use crate::error::{Denied, PublishError};
-use crate::options::{Address, ConnectOptions};
+use crate::options::ConnectOptions;
 use crate::outbox::Outbox;
 use crate::sync::lock;
 use crate::unreached::{Unreached, UnreachedTotals};

@@ -9,11 +9,10 @@ use glocal_core::headers::Headers;
 use glocal_core::jetstream::ErrorKind;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::error::{RequestError, StreamError};
 use crate::streams::Streams;
+use crate::streams::parse_time;
 
 /// A message in a stream.
 #[derive(Clone)]
@@ -104,11 +103,6 @@ impl Streams {
         let answer = self.api(&format!("STREAM.MSG.GET.{stream}"), which).await?;
         answer.get("message").and_then(|part| Part::deserialize(part).ok()).ok_or(StreamError::Malformed)
     }
-}
-
-/// Parses a time in an answer of the home.
-pub(crate) fn parse_time(text: &str) -> Result<SystemTime, StreamError> {
-    OffsetDateTime::parse(text, &Rfc3339).map(SystemTime::from).map_err(|_| StreamError::Malformed)
 }
 
 impl std::fmt::Debug for StoredMessage {

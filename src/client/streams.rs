@@ -43,7 +43,10 @@ pub use copies::{CopyInfo, Source, SourceError};
 pub use info::{ConsumerInfo, Paused, Purged, SequencePair, StreamInfo, StreamState};
 pub use manage::Purge;
 use manage::bad_request;
+use std::time::SystemTime;
 pub use stream_config::{Discard, Retention, StreamConfig};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// Access to the streams of the client's tenant: those of its home, or those of [one site](Self::at_site).
 ///
@@ -449,6 +452,11 @@ impl Lease {
         let deliveries = next()?.try_into().ok()?;
         Some(Self { deliveries, seq: next()?, delivery: next()?, stored_ns: next()?, pending: next()? })
     }
+}
+
+/// Parses a time in an answer of the home.
+pub(crate) fn parse_time(text: &str) -> Result<SystemTime, StreamError> {
+    OffsetDateTime::parse(text, &Rfc3339).map(SystemTime::from).map_err(|_| StreamError::Malformed)
 }
 
 #[cfg(test)]

@@ -24,9 +24,10 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
+use crate::address::Address;
 use crate::dial::Foreign;
 use crate::error::{ConnectError, ServerError};
-use crate::options::{Address, ConnectOptions, Identity, PemSource};
+use crate::options::{ConnectOptions, Identity, PemSource};
 use crate::sync::lock;
 
 /// ALPN protocol of native client sessions.
@@ -80,34 +81,6 @@ pub(crate) fn config(options: &ConnectOptions) -> Result<TlsConfig, ConnectError
     rustls.resumption = Resumption::disabled();
     rustls.enable_early_data = false;
     Ok(TlsConfig { rustls: Arc::new(rustls), verifier })
-}
-
-impl ConnectOptions {
-    /// Dials an address once more, to explain [`ServerError::Host`]. Returns the broker's certificate in DER if the fabric
-    /// has issued it, but for other hosts. The handshake ends before this client presents its own certificate.
-    pub async fn certificate_for_other_hosts(&self, address: &Address) -> Option<Vec<u8>> {
-        self.outcome_at(address).await?.for_other_hosts
-    }
-
-    /// Dials an address once more, to explain [`ServerError::Certificate`]. Returns the issuer if the server's certificate is not that
-    /// of any fabric's broker.
-    pub async fn foreign_certificate(&self, address: &Address) -> Option<Foreign> {
-        self.outcome_at(address).await?.foreign
-    }
-
-    async fn outcome_at(&self, address: &Address) -> Option<Outcome> {
-        let tls = config(self).ok()?;
-        let patience = self.timeouts.connect;
-        let deadline = tokio::time::Instant::now() + patience;
-        let dial = async {
-            let routes = crate::transport::routes(address, deadline, patience).await.ok()?;
-            let dial = |route| crate::transport::dial(address, route, &tls);
-            crate::race::race_targets(routes, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await
-        };
-        // The dial is expected to fail. Its result is what the verifier has noted.
-        let _ = tokio::time::timeout_at(deadline, dial).await;
-        Some(std::mem::take(&mut *lock(&tls.verifier.outcome)))
-    }
 }
 
 /// Returns the certificate chain of an identity in DER, leaf first.
@@ -185,16 +158,16 @@ pub(crate) struct BrokerVerifier {
     roots: Roots,
     expected: Option<NodeId>,
     algorithms: WebPkiSupportedAlgorithms,
-    outcome: Mutex<Outcome>,
+    pub(crate) outcome: Mutex<Outcome>,
 }
 
 #[derive(Debug, Default)]
-struct Outcome {
+pub(crate) struct Outcome {
     refusal: Option<ServerError>,
     node: Option<NodeId>,
     /// Leaf that was refused only because of its hosts.
-    for_other_hosts: Option<Vec<u8>>,
-    foreign: Option<Foreign>,
+    pub(crate) for_other_hosts: Option<Vec<u8>>,
+    pub(crate) foreign: Option<Foreign>,
 }
 
 impl BrokerVerifier {
@@ -279,5 +252,60 @@ impl ServerCertVerifier for BrokerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+impl Identity {
+    /// Returns the certificate chain in DER, leaf first.
+    ///
+    /// # Errors
+    /// [`ConnectError`] with the file's name.
+    pub fn chain(&self) -> Result<Vec<Vec<u8>>, ConnectError> {
+        chain(self)
+    }
+
+    /// Signs bytes with the private key. The bytes must begin with a label that is unique to their purpose (domain separation).
+    ///
+    /// # Errors
+    /// [`ConnectError`] with the file's name.
+    pub fn sign(&self, bytes: &[u8]) -> Result<Vec<u8>, ConnectError> {
+        sign(self, bytes)
+    }
+}
+
+impl ConnectOptions {
+    /// Reads the trusted roots.
+    ///
+    /// # Errors
+    /// The error of their file.
+    #[doc(hidden)]
+    pub fn root_certificates(&self) -> Result<Vec<rustls_pki_types::CertificateDer<'static>>, crate::ConnectError> {
+        certificates("root certificate", &self.root)
+    }
+
+    /// Returns the TLS configuration of [`crate::Client::connect`] without an ALPN protocol, for another protocol to
+    /// the same brokers. It trusts only brokers of the fabric and never resumes a TLS session.
+    ///
+    /// # Errors
+    /// As [`ConnectOptions::check`].
+    pub fn tls(&self) -> Result<rustls::ClientConfig, ConnectError> {
+        let mut tls = rustls::ClientConfig::clone(&config(self)?.rustls);
+        tls.alpn_protocols.clear();
+        Ok(tls)
+    }
+
+    /// Reads the files and checks that they match, without connecting.
+    ///
+    /// # Errors
+    /// [`ConnectError`] with the file's name.
+    pub fn check(&self) -> Result<(), ConnectError> {
+        for proxy in self.addresses.iter().filter_map(Address::proxy) {
+            proxy.check().map_err(|error| ConnectError::ReadFile {
+                what: "password of the proxy",
+                file: proxy.to_string(),
+                source: error.into(),
+            })?;
+        }
+        config(self).map(drop)
     }
 }

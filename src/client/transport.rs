@@ -18,9 +18,9 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use crate::address::{Address, Scheme};
 use crate::error::{ConnectError, REVOKED};
 use crate::lookup::by_system;
-use crate::options::{Address, Scheme};
 use crate::tls::{ALPN, TlsConfig};
 
 const QUIC_WINDOW_BYTES: u32 = 4 * 1024 * 1024;

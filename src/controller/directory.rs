@@ -33,7 +33,7 @@ use glocal_fabric::files;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::removed::{self, Removed};
-use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, issue};
+use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, key_files};
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 use rustls_pki_types::CertificateDer;
@@ -235,7 +235,7 @@ impl Directory {
     /// [`FileError`].
     pub fn authority(&self, region: &Label) -> Result<Ca, FileError> {
         let file = |name| self.path(format!("regions/{region}/{name}"));
-        Ok(issue::open_ca(&file("ca.pem"), &file("ca.key"))?.0)
+        Ok(key_files::open_ca(&file("ca.pem"), &file("ca.key"))?.0)
     }
 
     /// Stores the certificates of tenants' own CAs, for a plan that names them.
@@ -262,7 +262,7 @@ impl Directory {
     /// [`FileError`].
     pub fn all_roots(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
         let retired = glocal_fabric::rekey::retired_roots(&self.fabric)?;
-        Ok([retired, issue::read_certificates(&self.path("root/root.pem"))?].concat())
+        Ok([retired, key_files::read_certificates(&self.path("root/root.pem"))?].concat())
     }
 
     /// Returns the tenants and brokers that have left the plan.
@@ -434,7 +434,7 @@ impl Turn<'_> {
 
 impl From<Missed> for ChangeError {
     fn from(missed: Missed) -> Self {
-        let shown = glocal_fabric::diff::some(missed.differences.iter());
+        let shown = glocal_fabric::words::some(missed.differences.iter());
         Self::Outdated(if shown.is_empty() { "tenants whose rules have not arrived".to_owned() } else { shown })
     }
 }

@@ -8,8 +8,8 @@ use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::listener::{Listener, PORT_DEFAULT};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
-use glocal_fabric::diff::some;
 use glocal_fabric::plan::{Away, NodeRole, TenantPlan, loopback};
+use glocal_fabric::words::some;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
 pub use self::config::controller_config;

@@ -22,7 +22,7 @@ use glocal_core::limits::RENEWAL_GRACE_SECONDS;
 use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
-use glocal_fabric::issue::{read_certificates, read_roots, start_of_validity};
+use glocal_fabric::key_files::{read_certificates, read_roots, start_of_validity};
 use glocal_fabric::pki::{self, Ca, LeafKind, LeafRequest, PublicKey};
 use glocal_fabric::{Plan, rekey};
 use glocal_pki::Usage;

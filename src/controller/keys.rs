@@ -5,7 +5,7 @@ use glocal_core::access::identity::certificate_facts;
 use glocal_core::limits::AUTHORITY_WARNING_SECONDS;
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::rekey::{Phase, ROOT_KEY};
 use glocal_node::controller::enrolment;
 

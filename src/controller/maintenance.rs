@@ -13,10 +13,10 @@ use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_M
 use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
-use glocal_fabric::diff::some;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::DAY_SECONDS;
 use glocal_fabric::plan::NodePlan;
+use glocal_fabric::words::some;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::config::Config;
 use glocal_node::context::Context;

@@ -23,17 +23,31 @@ pub enum Holder {
     Broker(NodeId),
 }
 
+/// Reason why a text names no holder.
+#[derive(Debug, thiserror::Error)]
+pub enum HolderError {
+    /// The name of an agent does not have three parts.
+    #[error("'{}' is not <tenant>/<region>/<name>", .0.escape_debug())]
+    Form(String),
+    /// One of its parts is malformed.
+    #[error("{0}")]
+    Part(String),
+    /// The system gives no random numbers.
+    #[error(transparent)]
+    Random(#[from] PkiError),
+}
+
 impl Holder {
     /// Parses `<tenant>/<region>/<name>`.
     ///
     /// # Errors
-    /// The mistake, in words.
-    pub fn agent(text: &str) -> Result<Self, String> {
+    /// [`HolderError`].
+    pub fn agent(text: &str) -> Result<Self, HolderError> {
         let [tenant, region, name] = text.split('/').collect::<Vec<_>>()[..] else {
-            return Err(format!("'{}' is not <tenant>/<region>/<name>", text.escape_debug()));
+            return Err(HolderError::Form(text.to_owned()));
         };
-        let label = |text| label_name(text).map_err(|error| error.to_string());
-        let tenant = tenant_name(tenant).map_err(|error| error.to_string())?;
+        let label = |text| label_name(text).map_err(|error| HolderError::Part(error.to_string()));
+        let tenant = tenant_name(tenant).map_err(|error| HolderError::Part(error.to_string()))?;
         Ok(Self::Agent(tenant, NodeId::new(label(region)?, label(name)?)))
     }
 
@@ -57,14 +71,18 @@ impl fmt::Display for Holder {
 /// Returns a holder for one use of a token. Each call replaces a final `*` by other random letters.
 ///
 /// # Errors
-/// The mistake in the name, in words.
-pub fn holder_of(purpose: &Purpose) -> Result<Holder, String> {
+/// [`HolderError`].
+pub fn holder_of(purpose: &Purpose) -> Result<Holder, HolderError> {
     if purpose.broker {
-        return node_name(&purpose.name).map(Holder::Broker).map_err(|error| error.to_string());
+        return node_name(&purpose.name).map(Holder::Broker).map_err(|error| HolderError::Part(error.to_string()));
     }
     let Some(prefix) = purpose.name.strip_suffix('*') else { return Holder::agent(&purpose.name) };
-    let suffix = letters::<SUFFIX_LETTERS>().map_err(|error| error.to_string())?;
-    Holder::agent(&format!("{prefix}{suffix}")).map_err(|mistake| mistake.replace(&suffix, "*"))
+    let suffix = letters::<SUFFIX_LETTERS>()?;
+    Holder::agent(&format!("{prefix}{suffix}")).map_err(|mistake| match mistake {
+        HolderError::Form(_) => HolderError::Form(purpose.name.clone()),
+        HolderError::Part(text) => HolderError::Part(text.replace(&suffix, "*")),
+        random @ HolderError::Random(_) => random,
+    })
 }
 
 /// Returns a random id for a tenant.

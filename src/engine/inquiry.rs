@@ -118,3 +118,17 @@ impl Asker {
 fn agent_name(principal: &Principal) -> Option<String> {
     principal.named().map(|(region, agent)| format!("{region}/{agent}"))
 }
+
+/// Mistake in a question. Its text is for the asker.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum QuestionError {
+    /// The class of a trace is unknown.
+    #[error("the classes are live, tele, ctrl and bulk")]
+    Class,
+    /// The publisher of a trace in this tenant is malformed.
+    #[error("a client is written <region>/<name> or {0}/<region>/<name>")]
+    Publisher(String),
+    /// This name of a client is malformed.
+    #[error("'{}' is neither <region>/<name> nor the uid of a certificate", .0.escape_debug())]
+    Client(String),
+}

@@ -15,10 +15,10 @@ use glocal_pki::{BundleKey, Roots};
 use glocal_wire::bundle::{Envelope, encode_head, encode_section};
 use rcgen::SigningKey as _;
 
-use crate::apply::ApplyError;
 use crate::bundle::{self, BundleFileError, Revocations, merge};
+use crate::error::ApplyError;
 use crate::files::FileError;
-use crate::issue::{read_certificates, read_private_key};
+use crate::key_files::{read_certificates, read_private_key};
 use crate::pki::PkiError;
 
 /// A bundle with further revocations, before its signature.

@@ -10,7 +10,7 @@ use glocal_files::PUBLIC;
 use crate::bundle::EPOCH;
 use crate::files::FileError;
 use crate::inspect::inspect;
-use crate::issue::read_certificates;
+use crate::key_files::read_certificates;
 use crate::node_config::SIGNING_CERTIFICATE;
 use crate::pki::{self, Ca, PkiError};
 use crate::plan::Plan;

@@ -16,7 +16,7 @@ use glocal_core::access::bundle::{
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::listener::Listener;
-use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::name::{Label, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots};
 use glocal_wire::bundle::{BundleCodecError, Envelope, decode_head, decode_section, encode_head, encode_section};
@@ -341,7 +341,7 @@ pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
 
 /// Returns the warning for a bundle that was signed without the re-signer's file, if there are tenants with administrators.
 pub(crate) fn may_lack_changes<'t>(tenants: impl Iterator<Item = &'t TenantId>) -> Option<String> {
-    let tenants = crate::diff::some(tenants);
+    let tenants = crate::words::some(tenants);
     (!tenants.is_empty()).then(|| {
         format!(
             "this bundle lacks the rules, grants and revocations that administrators of {tenants} may have changed \
@@ -453,32 +453,6 @@ pub(crate) fn revocations_for(planned: &RevocationPlan, keys: &Issuers) -> Vec<R
             vec![Revocation::IssuedBefore { region: region.clone(), agent: agent.clone(), before: *before }]
         }
     }
-}
-
-/// Returns the tenants with sections that a broker needs: tenants on its edges, tenants of its region that its key
-/// `tenants` does not leave out, superusers, and tenants without regions, which any broker may give to clients without a certificate.
-#[must_use]
-pub fn tenants_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
-    let carried: BTreeSet<&TenantId> = plan.edges_of(node).flat_map(|edge| &edge.tenants).collect();
-    let planned = plan.node(node);
-    plan.tenants
-        .iter()
-        .filter(|tenant| {
-            plan.is_everywhere(tenant)
-                || planned.is_some_and(|node| node.is_site_of(tenant))
-                || carried.contains(&tenant.id)
-        })
-        .map(|tenant| tenant.id.clone())
-        .collect()
-}
-
-/// Returns the tenants with sections in a broker's bundle. The controller has all, because it issues their agents.
-#[must_use]
-pub fn sections_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
-    if plan.controller().is_some_and(|controller| controller.id == *node) {
-        return plan.tenants.iter().map(|tenant| tenant.id.clone()).collect();
-    }
-    tenants_of(plan, node)
 }
 
 /// Returns the same signed bundle with only the sections of these tenants. `node` is the broker for which the file is

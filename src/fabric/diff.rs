@@ -11,6 +11,7 @@ use glocal_core::text::hex;
 
 use crate::inspect::Certificate;
 use crate::own_ca;
+use crate::words::join;
 
 /// Returns the differences between `before` and `after`, one per line: `+` for added, `-` for removed, `~` for changed
 /// items. The contents of sections are compared if both bundles have them.
@@ -217,22 +218,6 @@ fn map(lines: &mut Vec<String>, what: &str, before: &BTreeMap<String, String>, a
 #[must_use]
 pub fn short(key: &KeyId) -> String {
     key.to_string().chars().take(16).collect()
-}
-
-/// Joins the texts of items with commas.
-#[must_use]
-pub fn join<T: Display>(items: impl Iterator<Item = T>) -> String {
-    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
-}
-
-/// Joins the texts of the first items with commas, and counts the rest.
-pub fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
-    const NAMED: usize = 5;
-    let named = join(items.by_ref().take(NAMED));
-    match items.count() {
-        0 => named,
-        rest => format!("{named} and {rest} more"),
-    }
 }
 
 #[cfg(test)]

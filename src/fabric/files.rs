@@ -59,7 +59,7 @@ pub(crate) fn too_new(newer: NewerFormat) -> String {
 ///
 /// # Errors
 /// The problem of a file that a later release wrote.
-pub fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
+pub(crate) fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
     state_lines_up_to(file, format::FIRST)
 }
 

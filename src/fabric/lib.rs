@@ -11,12 +11,14 @@ pub mod authorities;
 pub mod bundle;
 pub mod crl;
 pub mod diff;
+mod error;
 pub mod explain;
 pub mod files;
 mod former_defaults;
 mod homes;
 pub mod inspect;
 pub mod issue;
+pub mod key_files;
 pub mod node_config;
 pub mod own_ca;
 pub mod pki;
@@ -26,10 +28,10 @@ pub mod removed;
 pub mod sign;
 mod stores;
 pub mod testing;
+pub mod words;
 
-pub use apply::{
-    Above, Action, Applied, ApplyError, Event, NewRevocation, Options, Renew, Running, apply, apply_at, preview,
-};
+pub use apply::{Above, Action, Applied, Event, NewRevocation, Options, Renew, Running, apply, apply_at, preview};
+pub use error::ApplyError;
 pub use files::FileError;
 pub use plan::Plan;
 

@@ -7,6 +7,7 @@ use glocal_core::listener::Listener;
 use glocal_core::text::hex;
 
 use crate::plan::{EdgePlan, NodePlan, NodeRole, Plan};
+use crate::words::quoted;
 
 /// File name of the re-signer's own bundle key, in its directory.
 pub(crate) const SIGNING_KEY: &str = "bundle-signing.key";
@@ -49,7 +50,7 @@ pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
         changed.map(|(key, value)| if value.is_array() { format!("[[{key}]]") } else { format!("{key} = {value}") });
     let optional = Listener::of_broker().map(Listener::key).chain(OPTIONAL);
     let removed = optional.filter(|key| edited.contains_key(*key) && !planned.contains_key(*key));
-    let list = crate::diff::join(changed.chain(removed.map(|key| format!("no {key}"))));
+    let list = crate::words::join(changed.chain(removed.map(|key| format!("no {key}"))));
     (!list.is_empty()).then(|| {
         format!(
             "was edited by hand, and keeps out these settings of the plan: {list}. Change the file, or move it away \
@@ -120,10 +121,4 @@ fn push_edge(text: &mut String, node: &NodePlan, edge: &EdgePlan) {
         quoted(&peer.to_string()),
         tenants.join(", ")
     );
-}
-
-/// Formats a TOML string. Most values have a checked grammar; hosts may need escapes.
-#[must_use]
-pub fn quoted(text: &str) -> String {
-    toml::Value::String(text.to_owned()).to_string()
 }

@@ -10,12 +10,12 @@ use glocal_core::name::TenantId;
 use glocal_pki::Roots;
 use rustls_pki_types::CertificateDer;
 
-use crate::diff::join;
 use crate::files::FileError;
 use crate::inspect::{Certificate, date, inspect};
-use crate::issue::read_certificates;
+use crate::key_files::read_certificates;
 use crate::pki;
 use crate::plan::{CaPlan, Plan, TenantPlan};
+use crate::words::join;
 
 /// Certificates of the own CAs in a plan, by tenant. Those of one tenant are sorted, so their order in the plan does not matter.
 #[derive(Debug, Default)]

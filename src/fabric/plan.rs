@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 
+pub use self::served::{sections_of, tenants_of};
 use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, MqttTerms, Site, StreamTerms};
 use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
@@ -34,6 +35,7 @@ mod shared_port;
 mod sites;
 mod splits;
 mod topology;
+mod values;
 
 pub use away::Away;
 pub use ca::CaPlan;
@@ -43,7 +45,7 @@ pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{PartFile, parse_part, parse_tenant_file, render_part};
 pub use public::PublicAddresses;
-pub use topology::{loopback, without_final_dot};
+pub use values::{loopback, without_final_dot};
 
 /// Default validity of leaves, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 90;
@@ -159,7 +161,7 @@ impl NodePlan {
 
     /// Returns the first of `hosts` that other machines can dial, otherwise the first one.
     fn host(&self) -> Option<&String> {
-        self.hosts.iter().min_by_key(|host| topology::loopback(host).is_some())
+        self.hosts.iter().min_by_key(|host| loopback(host).is_some())
     }
 
     /// Returns the address at which clients reach one of its listeners. Without a public address, the host is the listen address if

@@ -12,10 +12,11 @@ use glocal_files::{PUBLIC, SECRET};
 use glocal_wire::bundle::{Envelope, decode_head, decode_section, encode_head};
 use rcgen::SigningKey;
 
-use crate::apply::{ApplyError, lock};
+use crate::apply::lock;
 use crate::bundle::{self, BundleFileError};
+use crate::error::ApplyError;
 use crate::files::FileError;
-use crate::issue;
+use crate::key_files;
 use crate::pki::{self, DAY_SECONDS, PkiError};
 
 /// Result of a renewal.
@@ -45,7 +46,7 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
         return Err(ApplyError::Days(days));
     }
     let _lock = lock(out)?;
-    let roots = issue::read_roots(&out.join("root/root.pem"))?;
+    let roots = key_files::read_roots(&out.join("root/root.pem"))?;
     let verified = |path: &Path| {
         let envelope = bundle::read(path)?;
         let checked = bundle::verify(&envelope, &roots, now).map_err(FileError::at(path))?;
@@ -103,7 +104,7 @@ fn signed_afresh(
     now: UnixTime,
 ) -> Result<Envelope, ApplyError> {
     let path = out.join("bundle/bundle.key");
-    let key = issue::read_private_key(&path)?.ok_or("no such file").map_err(FileError::at(&path))?;
+    let key = key_files::read_private_key(&path)?.ok_or("no such file").map_err(FileError::at(&path))?;
     if !pki::key_fits(&key, &envelope.bundle_key_cert) {
         return Err(FileError::at(&path)("is not the key that signed the bundle").into());
     }

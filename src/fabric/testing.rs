@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::apply::now;
 use crate::files::FileError;
-use crate::issue::open_ca;
+use crate::key_files::open_ca;
 use crate::pki::{self, Ca, DAY_SECONDS, LeafKind, LeafRequest, PkiError};
 
 /// Unusual property of a certificate.

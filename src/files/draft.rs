@@ -87,11 +87,20 @@ impl Write for Draft {
 /// Deletes the drafts that killed processes have left in a directory. Recent ones stay, because a command may still write them.
 /// Errors are ignored: such a file only takes room.
 pub fn remove_stale_drafts(directory: &Path) {
+    remove_drafts_if(directory, |age| age > STALE);
+}
+
+/// Removes all drafts in a directory. The caller must hold a lock that keeps other writers out.
+pub fn remove_drafts(directory: &Path) {
+    remove_drafts_if(directory, |_| true);
+}
+
+fn remove_drafts_if(directory: &Path, is_old: impl Fn(Duration) -> bool) {
     for entry in directory.read_dir().into_iter().flatten().flatten() {
         let is_draft =
             entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-        if is_draft && age().is_some_and(|age| age > STALE) {
+        if is_draft && age().is_some_and(&is_old) {
             let _ = std::fs::remove_file(entry.path());
         }
     }

@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 pub use directory::{make_directory, make_secret_directories, remove, rename};
-pub use draft::{Draft, remove_stale_drafts};
+pub use draft::{Draft, remove_drafts, remove_stale_drafts};
 
 /// Mode of private keys and other secrets.
 pub const SECRET: u32 = 0o600;

@@ -32,6 +32,7 @@ mod openapi;
 mod origin;
 mod pace;
 mod range;
+mod reserved;
 mod route;
 mod routes;
 mod settings;

@@ -8,19 +8,8 @@ use hyper::header::{EXPECT, IF_MATCH, IF_UNMODIFIED_SINCE};
 
 use crate::failure::Failure;
 use crate::head::{self, HeadError};
+use crate::reserved::{UNSUPPORTED, is_of_message};
 use crate::route::{Route, Takes};
-
-/// Headers that no route supports, each with the way to the same effect.
-const UNSUPPORTED: [(&str, &str); 6] = [
-    ("content-md5", "send 'Content-Digest: sha-256=:BASE64:'"),
-    ("idempotency-key", "POST /v1/publish/{subject} stores a message with the same 'Nats-Msg-Id' only once"),
-    ("kv-operation", "use DELETE, or send 'Glocal-Header: KV-Operation: DEL'"),
-    ("x-http-method-override", "use the method itself"),
-    ("x-http-method", "use the method itself"),
-    ("x-method-override", "use the method itself"),
-];
-/// Beginnings of the other names that would have a meaning in the head.
-const OF_HEAD: [&str; 4] = ["if-", "content-digest", "content-encoding", "content-range"];
 
 /// Refuses a header that the route would ignore.
 pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
@@ -45,24 +34,6 @@ pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a field after the body that would have had a meaning before it.
-pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
-    let has_meaning = |name: &&str| {
-        is_of_message(name)
-            || OF_HEAD.iter().any(|start| name.starts_with(start))
-            || ["digest", "repr-digest"].contains(name)
-            || UNSUPPORTED.iter().any(|(unsupported, _)| unsupported == name)
-    };
-    match trailers.keys().map(|name| name.as_str()).find(has_meaning) {
-        Some(name) => Err(Failure::invalid(format!("'{name}' is not supported after the body; send it as a header"))),
-        None => Ok(()),
-    }
-}
-
-fn is_of_message(name: &str) -> bool {
-    name.starts_with("nats-") || name.starts_with("glocal-")
-}
-
 fn advice(route: &Route) -> &'static str {
     match route.takes {
         Takes::Messages => "each message of a list has its own 'headers'",
@@ -75,6 +46,7 @@ fn advice(route: &Route) -> &'static str {
 mod tests {
     use super::*;
     use crate::head::tests::headers;
+    use crate::reserved::check_trailers;
     use crate::routes::ROUTES;
 
     fn takers(name: &str, value: &str) -> Vec<&'static str> {

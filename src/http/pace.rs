@@ -17,8 +17,8 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::digest::Digests;
 use crate::failure::Failure;
-use crate::meaning;
 use crate::memory::Memory;
+use crate::reserved;
 
 const STALL: Duration = Duration::from_millis(HTTP_STALL_MS_MAX);
 /// Interval between checks of a client that does not read.
@@ -74,7 +74,7 @@ impl<B: Body<Data = Bytes> + Unpin> Input<B> {
         let frame = frame.map_err(|_| Failure::new(408, "the body comes too slowly"))?;
         let frame = frame.transpose().map_err(|_| Failure::invalid("the body is incomplete or malformed"))?;
         let Some(frame) = frame else { return self.digests.finish().map(|()| None) };
-        frame.trailers_ref().map(meaning::check_trailers).transpose()?;
+        frame.trailers_ref().map(reserved::check_trailers).transpose()?;
         let part = frame.into_data().unwrap_or_default();
         self.digests.update(&part);
         self.pace.waited += began.elapsed();

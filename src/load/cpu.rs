@@ -5,9 +5,9 @@ use std::fs;
 use anyhow::Context as _;
 
 /// Parses `<name>=<pid>`.
-pub fn named_process(text: &str) -> Result<(String, u32), String> {
-    let (name, pid) = text.split_once('=').ok_or("NAME=PID is needed")?;
-    Ok((name.to_owned(), pid.parse().map_err(|_| format!("'{pid}' is no process number"))?))
+pub fn named_process(text: &str) -> anyhow::Result<(String, u32)> {
+    let (name, pid) = text.split_once('=').context("NAME=PID is needed")?;
+    Ok((name.to_owned(), pid.parse().with_context(|| format!("'{pid}' is no process number"))?))
 }
 
 /// CPU time of this program and of the brokers at one moment.

@@ -64,7 +64,7 @@ impl World {
                 // Only timers remain: lost frames are retransmitted or requested when they are due.
                 self.sleep(self.now.plus_millis(FOLLOW_MS));
             }
-            if let Some(next) = crate::fault::next_arrival(self) {
+            if let Some(next) = crate::world::fault::next_arrival(self) {
                 self.now = self.now.max(next);
             }
         }

@@ -6,9 +6,9 @@ use glocal_engine::shared::link_state;
 
 use crate::bridge::Stage;
 use crate::broker::{Todo, link_message};
-use crate::fault::enqueue;
 use crate::oracle::Violation;
 use crate::world::World;
+use crate::world::fault::enqueue;
 
 /// Interval of the brokers' periodic work, in milliseconds.
 const TICK_MS: u64 = 1_000;

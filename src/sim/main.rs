@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 use glocal_sim::oracle::Violation;
 use glocal_sim::random::Random;
-use glocal_sim::run::{STEPS_DEFAULT, Stats, run, run_logged};
+use glocal_sim::run::{STEPS_DEFAULT, run, run_logged};
+use glocal_sim::stats::Stats;
 use glocal_sim::{bundles, converge, graph};
 
 const USAGE: &str = "usage: glocal-sim [--seed S] [--seeds N] [--steps M] [--keep-going] [--json] [--story]

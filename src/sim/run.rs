@@ -5,6 +5,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::name::Class;
 
 use crate::oracle::{Violation, ensure};
+use crate::stats::Stats;
 use crate::world::World;
 
 /// Default number of actions in a phase with changes.
@@ -13,29 +14,6 @@ pub const STEPS_DEFAULT: usize = 250;
 const STORMS: usize = 2;
 /// Number of messages in the phase without changes.
 const CALM_MESSAGES: usize = 40;
-
-/// Statistics of one run.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Stats {
-    /// Messages published.
-    pub published: u64,
-    /// Messages received by clients.
-    pub received: u64,
-    /// Bytes that crossed bridges.
-    pub wire_bytes: u64,
-    /// Bridges that broke.
-    pub cuts: u64,
-    /// Brokers that crashed.
-    pub crashes: u64,
-    /// Silent edges and frozen brokers.
-    pub silences: u64,
-    /// Attacks by malicious peers.
-    pub lies: u64,
-    /// Deliveries that had to happen despite all faults, and did.
-    pub kept: u64,
-    /// Requests under a grant that got their answer.
-    pub answered: u64,
-}
 
 /// Result of one seed.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,8 @@
 //! Tests with the simulation.
 
 use crate::oracle::filter_matches;
-use crate::run::{Report, STEPS_DEFAULT, Stats, run};
+use crate::run::{Report, STEPS_DEFAULT, run};
+use crate::stats::Stats;
 
 mod cell;
 mod cuts;

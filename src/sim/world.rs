@@ -2,6 +2,9 @@
 //!
 //! Everything runs in one thread. The seed decides the order in which the tasks of a node run.
 
+pub(crate) mod calls;
+pub(crate) mod fault;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,14 +23,14 @@ use glocal_engine::session::native::take_replies;
 
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};
-use crate::calls::Calls;
 use crate::client::{Client, Got, Publish};
-use crate::fault::ActiveFaults;
 use crate::oracle::{Delivered, Entered, Message, MessageId, Oracle, Violation, ensure};
 use crate::plan::Plan;
 use crate::random::{Random, Trace};
-use crate::run::Stats;
+use crate::stats::Stats;
 use crate::tap::Counts;
+use crate::world::calls::Calls;
+use crate::world::fault::ActiveFaults;
 
 /// Complete state of one run.
 #[derive(Debug)]

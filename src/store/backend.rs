@@ -7,11 +7,11 @@ use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Row, Rows};
 
 use crate::edit::Edits;
-use crate::embedded::Embedded;
+use crate::embedded::{Embedded, snapshot};
 use crate::heads::{Entry, TenantHead};
 use crate::lag::Lag;
 use crate::postgres::{self, Changes, Postgres};
-use crate::{Keys, StoreError, snapshot};
+use crate::{Keys, StoreError};
 
 /// Store of encrypted rows. Its *writer* is the caller of `open`, `measure` and all that writes: no two may run at once.
 #[derive(Debug)]

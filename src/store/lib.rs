@@ -47,7 +47,6 @@ mod quarantine;
 mod recent_heads;
 mod role;
 mod segment;
-mod snapshot;
 mod stamp;
 #[cfg(test)]
 mod tests;
@@ -62,5 +61,5 @@ pub use encrypted::{EncryptedStore, Import, Inspection, Standing, verify_export}
 pub use error::StoreError;
 pub use keys::Keys;
 pub use local::Local;
-pub use postgres::{CellStatus, Database, DatabaseUrl, Setup, TlsSource};
+pub use postgres::{CellStatus, Database, DatabaseUrl, Setup, TlsSource, UrlError};
 pub use role::Role;

@@ -145,7 +145,7 @@ impl Master {
         Ok(Some(keys))
     }
 
-    fn of_files(&self, snapshot: &crate::snapshot::Snapshot<'_>) -> Result<Option<Keys>, StoreError> {
+    fn of_files(&self, snapshot: &crate::embedded::snapshot::Snapshot<'_>) -> Result<Option<Keys>, StoreError> {
         let is_needed = snapshot.any_head(TenantHead::has_rows)?;
         let Some(keys) = Keys::read(&self.path)? else {
             return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };

@@ -35,7 +35,7 @@ use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
-pub use self::address::{Database, DatabaseUrl, TlsSource};
+pub use self::address::{Database, DatabaseUrl, TlsSource, UrlError};
 use self::catalog::Catalog;
 use self::checkpoint::Move;
 use self::failure::{Failure, column, number};

@@ -9,11 +9,13 @@ use std::ops::Range;
 use glocal_stream::key::Kind;
 use redb::BackendError;
 
-use crate::address::{self, Address};
+use crate::address::{self, Address, address, space_of};
 use crate::bookkeeping::read_header;
 use crate::page::{Header, Page, PageRef, Table};
 use crate::page_copies::Content;
 use crate::verified::{PageSource, Verified};
+use glocal_stream::store::KeyRange;
+use redb::TableDefinition;
 
 /// Tables after one checkpoint. A transaction of redb, or the lock of the database, must keep their pages from being reused.
 #[derive(Debug)]
@@ -161,4 +163,20 @@ impl Leaf {
         let entries = self.bytes.iter().flat_map(|bytes| self.node.page(bytes).entries());
         entries.filter_map(|(key, value)| Some((key.try_into().ok()?, value)))
     }
+}
+
+pub(crate) const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("rows");
+
+/// Returns the spaces that have rows on sound pages.
+pub(crate) fn spaces(tree: &Tree) -> Result<Vec<u64>, redb::Error> {
+    let mut spaces = Vec::new();
+    let mut next = Some(1);
+    while let Some(from) = next {
+        let first_space = |leaf: Leaf| leaf.rows().map(|(address, _)| space_of(&address)).find(|space| *space >= from);
+        let mut leaves = tree.leaves(address(from, KeyRange::ALL.start)..address::ALL.end, false);
+        let Some(space) = leaves.find_map(|leaf| leaf.map(first_space).transpose()).transpose()? else { break };
+        spaces.push(space);
+        next = space.checked_add(1);
+    }
+    Ok(spaces)
 }

@@ -29,8 +29,8 @@ use crate::disk::{Backend, DataFile};
 use crate::edit::Kinds;
 use crate::heads::HeadsMut;
 use crate::page_copies::PageCopies;
-use crate::snapshot::{ROWS, spaces};
 use crate::tree::Tree;
+use crate::tree::{ROWS, spaces};
 use crate::verified::Verified;
 
 pub(crate) const FORMAT: TableDefinition<(), u64> = TableDefinition::new("format");

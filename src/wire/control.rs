@@ -35,8 +35,8 @@ pub use link::{
     LinkAgree, LinkDigest, LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp, PathProbeAck,
 };
 
-use crate::data::LEN_BYTES;
-use crate::frame::CONTROL_HEAD_BYTES;
+use crate::layout::CONTROL_HEAD_BYTES;
+use crate::layout::LEN_BYTES;
 use crate::{EncodeError, FrameError};
 
 /// Protocol version of this crate, as offered in a `Hello`.

@@ -11,20 +11,18 @@
 //! the caller checks their grammar when it parses them.
 
 use bytes::BytesMut;
-use glocal_core::limits::{
-    EXT_BYTES_MAX, HEADERS_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING, QUALIFIED_BYTES_MAX, RAW_BYTES_MAX,
-};
+use glocal_core::limits::{EXT_BYTES_MAX, HEADERS_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING, QUALIFIED_BYTES_MAX};
 use glocal_core::name::Class;
 
 use crate::ext::ExtBlock;
+pub use crate::layout::DataKind;
+use crate::layout::LEN_BYTES;
 use crate::{EncodeError, FrameError};
 
 mod template;
 
 pub use template::{DataTemplate, PlainPublish, PlainRelay};
 
-/// Length of the field `len`, with which every frame begins. Its value does not count these bytes.
-pub(crate) const LEN_BYTES: usize = 4;
 /// Length of a sequence number.
 pub(crate) const SEQ_BYTES: usize = 8;
 /// Length of a time to live.
@@ -38,44 +36,6 @@ pub const CLASS_DEFAULT: u8 = 0xff;
 
 const FLAG_SEQ: u8 = 0x01;
 const FLAG_TTL: u8 = 0x02;
-
-/// Kind of a data frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(u8)]
-pub enum DataKind {
-    /// Publish of a client. The name is raw or qualified.
-    Publish = 0x40,
-    /// Delivery to a client. The name is raw, or qualified if the subscription was qualified.
-    Deliver = 0x41,
-    /// Message between brokers in the tenant's lane. The name is raw.
-    Relay = 0x42,
-}
-
-impl DataKind {
-    /// Returns the kind with this code.
-    #[must_use]
-    pub const fn from_code(code: u8) -> Option<Self> {
-        match code {
-            0x40 => Some(Self::Publish),
-            0x41 => Some(Self::Deliver),
-            0x42 => Some(Self::Relay),
-            _ => None,
-        }
-    }
-
-    /// Returns the code of this kind in a frame.
-    pub const fn code(self) -> u8 {
-        self as u8
-    }
-
-    /// Returns the maximum length of the name in bytes.
-    pub const fn name_bytes_max(self) -> usize {
-        match self {
-            Self::Publish | Self::Deliver => QUALIFIED_BYTES_MAX,
-            Self::Relay => RAW_BYTES_MAX,
-        }
-    }
-}
 
 /// Decoded fixed prefix. The payload size is not yet compared with its limit.
 #[derive(Clone, Copy, Debug)]

@@ -17,7 +17,7 @@ pub use list::{List, U32List, U64List};
 pub use seal::{Addressee, Seal};
 
 use crate::FrameError;
-use crate::data::DataKind;
+use crate::layout::DataKind;
 
 /// Target brokers. For each target, the queue groups in which it delivers to one member. RELAY only.
 pub const TARGETS: u8 = 1;

@@ -4,46 +4,14 @@
 //! buffer and never allocates. If the frame is incomplete, it returns the number of bytes that the buffer must have.
 //! Readers should grow the buffer with the bytes received, not with the announced length.
 
-use glocal_core::limits::{CONTROL_BYTES_MAX, CONTROL_BYTES_MAX_BEFORE_HELLO};
-
 use crate::FrameError;
 use crate::control::is_control_kind;
-use crate::data::{DataFrame, DataKind, LEN_BYTES, PREFIX_BYTES, Prefix, SEQ_BYTES};
-
-/// Length of a control frame's head: `len u32 · kind u8 · 0[3]`.
-pub const CONTROL_HEAD_BYTES: usize = 8;
+use crate::data::{DataFrame, PREFIX_BYTES, Prefix, SEQ_BYTES};
+pub use crate::layout::{CONTROL_HEAD_BYTES, FrameLimits};
+use crate::layout::{DataKind, LEN_BYTES};
 
 /// Lowest kind of a data frame. All lower kinds are control frames.
 const DATA_KIND_MIN: u8 = DataKind::Publish.code();
-
-/// Current limits of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FrameLimits {
-    /// Maximum body of a control frame, in bytes.
-    pub control_bytes_max: usize,
-    /// Maximum payload of a data frame, in bytes. `None` means that data frames are refused: before the `Hello` and on
-    /// control streams.
-    pub payload_bytes_max: Option<usize>,
-}
-
-impl FrameLimits {
-    /// Limits before the peer's `Hello`: small control frames and no data.
-    pub const BEFORE_HELLO: Self = Self { control_bytes_max: CONTROL_BYTES_MAX_BEFORE_HELLO, payload_bytes_max: None };
-
-    /// Limits of a bridge's control stream after the `Hello`: no data.
-    pub const CONTROL_ONLY: Self = Self { control_bytes_max: CONTROL_BYTES_MAX, payload_bytes_max: None };
-
-    /// Returns the limits of a native session or a lane after the `Hello`.
-    #[must_use]
-    pub const fn open(max_payload: u32) -> Self {
-        Self { control_bytes_max: CONTROL_BYTES_MAX, payload_bytes_max: Some(max_payload as usize) }
-    }
-
-    /// Returns true if a payload of this size is allowed now.
-    pub(crate) fn has_room_for(&self, payload_bytes: usize) -> bool {
-        self.payload_bytes_max.is_some_and(|max| payload_bytes <= max)
-    }
-}
 
 /// First frame in a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

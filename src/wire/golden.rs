@@ -16,9 +16,11 @@ use crate::control::{
     Routed, SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unreached, Unsendable,
     Unserved, Unsubscribe, Welcome,
 };
-use crate::data::{DataFrame, DataHead, DataKind};
+use crate::data::{DataFrame, DataHead};
 use crate::ext::ExtBuilder;
-use crate::frame::{FrameLimits, Next, next_frame};
+use crate::frame::{Next, next_frame};
+use crate::layout::DataKind;
+use crate::layout::FrameLimits;
 use crate::slice::{OpenHeader, SliceEvent, SliceHeader, SliceKind, SliceReader, probe_slice};
 
 const FILE: &str = include_str!("golden/v1.txt");

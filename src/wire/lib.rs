@@ -22,6 +22,7 @@ pub mod data;
 mod error;
 pub mod ext;
 pub mod frame;
+mod layout;
 pub mod mqtt;
 pub mod nats;
 pub mod slice;

@@ -13,7 +13,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::limits::{LABEL_BYTES_MAX, SLICE_BYTES_MAX};
 use glocal_core::name::Class;
 
-use crate::frame::{FrameLimits, peek};
+use crate::frame::peek;
+use crate::layout::FrameLimits;
 use crate::{EncodeError, FrameError};
 
 /// Length of a slice's header.

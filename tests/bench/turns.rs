@@ -15,7 +15,8 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use glocal_sim::load::turns::{self, Kind, Meter, store};
+use glocal_sim::load::turns::{self, store};
+use glocal_sim::meter::{Kind, Meter};
 use glocal_sim::oracle::Violation;
 use glocal_sim::random::Random;
 

@@ -5,8 +5,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../run/lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 # Bounds for whole commands. A revocation waits for the re-signer, which signs once in two seconds.
 COMMAND_MS_MAX=2000

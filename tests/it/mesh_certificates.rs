@@ -11,7 +11,7 @@ use glocal_core::deny::Deny;
 use glocal_core::name::Label;
 use glocal_fabric::explain::explain;
 use glocal_fabric::testing::{Forge, Oddity};
-use glocal_fabric::{apply, bundle, issue};
+use glocal_fabric::{apply, bundle, key_files};
 use rcgen::{CustomExtension, DnType, DnValue};
 use rustls::client::{ClientSessionStore, Tls12ClientSessionValue, Tls13ClientSessionValue};
 use rustls_pki_types::ServerName;
@@ -38,7 +38,7 @@ async fn present(fabric: &Fabric, node: &Local, what: &str, credential: &Credent
     let over_quic = taken(Peer::quic(node.at().native_quic, tls).await).await;
     assert_eq!(tcp, over_quic, "{what}: both ports decide alike");
     assert!(!is_bridge(fabric, node.at().bridge, credential).await, "{what}: on the bridge port");
-    let roots = issue::read_roots(&fabric.path().join("root/root.pem")).unwrap();
+    let roots = key_files::read_roots(&fabric.path().join("root/root.pem")).unwrap();
     let envelope = bundle::read(&fabric.path().join("bundle/bundle.glocal")).unwrap();
     let told = explain(&credential.chain, &roots, &envelope, apply::now()).principal;
     let told = told.filter(|principal| principal.role() != Role::Node).map(|principal| {

@@ -5,8 +5,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../run/lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$REPO/run/netns-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$REPO/run/lib/netns.sh"
 # shellcheck source=run/package/arch-lib.sh
 source "$REPO/run/package/arch-lib.sh"
 # shellcheck source=tests/package/engine-lib.sh

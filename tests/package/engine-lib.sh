@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A small container engine for tests: namespaces, a bridge, and DNS for the containers' names. Sourced after lib.sh and netns-lib.sh, never run.
+# A small container engine for tests: namespaces, a bridge, and DNS for the containers' names. Sourced after lib.sh and lib/netns.sh, never run.
 #
 # The caller sets IMAGE_ROOT, IMAGE_CONFIG and PYTHON. A container has the directory MESH_DIR/NAME, with its volume 'data' and its 'log'.
 

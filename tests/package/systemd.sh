@@ -5,8 +5,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../run/lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 [ $# -eq 3 ] || die 'usage: tests/package/systemd.sh PACKAGE EARLIER_PACKAGE EMPTY_DIRECTORY' 'tests/package/run.sh calls it'
 PACKAGE=$1 EARLIER=$2 WORK=$3

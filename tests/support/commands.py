@@ -9,7 +9,7 @@ import subprocess
 from support.verdicts import require
 
 REPO = pathlib.Path(__file__).resolve().parents[2]
-LIBRARY = 'source "$0/lib.sh" && source "$0/join-lib.sh" && source "$0/postgres-lib.sh"'
+LIBRARY = 'source "$0/lib.sh" && source "$0/lib/join.sh" && source "$0/lib/postgres.sh"'
 
 
 async def run(*command):

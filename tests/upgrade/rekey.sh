@@ -5,13 +5,13 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../run/lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 EARLIER=$(realpath "${1:?'usage: tests/upgrade/rekey.sh EARLIER_BINARY'}")
 temporary_hosts upgrade-rekey
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 # earlier COMMAND…: runs a helper with the earlier release.
 earlier() { MESH_BIN=$EARLIER "$@"; }

@@ -8,8 +8,8 @@
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../run/lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 EARLIER=$(realpath "${1:?'usage: tests/upgrade/sites.sh EARLIER_BINARY'}")
 temporary_hosts upgrade-sites

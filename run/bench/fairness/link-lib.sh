@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Two places, left and right, a link between them, and a third place, load, that reaches both without it. Either they are
 # network namespaces, and 'tc tbf' shapes the link; or all three are this machine, and whoever dials over the link dials
-# tbf-proxy. Sourced after lib.sh and netns-lib.sh, never run.
+# tbf-proxy. Sourced after lib.sh and lib/netns.sh, never run.
 #
 # What is set here is for the script that sources this, and the other way round.
 # shellcheck disable=SC2034,SC2153

@@ -7,8 +7,8 @@ NEEDS_BUILD=true
 [ -z "${MESH_BIN:-}" ] || NEEDS_BUILD=false
 # shellcheck source=run/lib.sh
 source "$HERE/../../lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$HERE/../../netns-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$HERE/../../lib/netns.sh"
 
 usage() {
     cat <<'END'

@@ -7,10 +7,10 @@ set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=run/lib.sh
 source "$HERE/../../lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$HERE/../../netns-lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$HERE/../../join-lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$HERE/../../lib/netns.sh"
+# shellcheck source=run/lib/join.sh
+source "$HERE/../../lib/join.sh"
 # shellcheck source=run/bench/fairness/link-lib.sh
 source "$HERE/../fairness/link-lib.sh"
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # A cell loses its brokers and its database. The backup of a standby and the dump that it asks for bring the streams back.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
-# shellcheck source=run/postgres-lib.sh
-source "$REPO/run/postgres-lib.sh"
+# shellcheck source=run/lib/postgres.sh
+source "$REPO/run/lib/postgres.sh"
 DB=$MESH_DIR/db
 trap 'postgres_stop "$DB" immediate; end_hosts' EXIT
 postgres_create "$DB" 'fsync = off'

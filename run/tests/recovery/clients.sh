@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Clients with OpenSSL, Go, Node, Java, mbedTLS and wolfSSL work in each phase of 'rekey --root'. So does a fabric whose root has expired.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 need_tool mosquitto_pub
 need_tool faketime

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # A wrong clock, a pipe, a missing disk and a root's key under another name spoil no backup. A rekey's end keeps wills, unless after a theft.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 need_tool faketime
 need_tool mosquitto_pub mosquitto-clients

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # The hub is deleted under traffic, and restored on an empty machine. No site or client gets a command.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 need_tool mosquitto_pub mosquitto-clients
 start_fabric --tenant solo --mqtt-port 8883

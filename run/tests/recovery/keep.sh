@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Old backups go only after a newer one is verified. A damaged store, or a full disk, costs no good backup.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 need_tool strace
 start_lone_hub

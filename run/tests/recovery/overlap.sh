@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # The hub is restored from a backup of the overlap, after the rekey has finished. The old CAs stay out.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 start_fabric --mqtt-port 8883
 take_root_key_away

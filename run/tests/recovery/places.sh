@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Backups of brokers with copied files, of an adopted controller, and of another user start in any directory.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 ORIGINAL_BIN=$MESH_BIN
 HUB=${PLANNED[0]}

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # 'fabric recover' repeats all changes since the backup, so that the apply after it changes nothing.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 start_fabric --tenant old
 PLAN=$(state_of hq)/fabric/plan.toml

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # A damaged, incomplete or foreign backup is refused by name, and changes nothing.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 start_lone_hub
 must 'a first backup' back_up hq

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # 'rekey --root' under traffic, while a site is cut off and a client is switched off. Afterwards, the old hub's keys open nothing.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 # shellcheck disable=SC2119 # it needs no options
 start_fabric

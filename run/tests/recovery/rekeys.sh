@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # A kill at each step of a rekey; machines that sleep through several rekeys, or through the end of the root.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 need_tool strace
 must 'hq starts' start_controller acme

@@ -3,10 +3,10 @@
 #
 # TEST_SEED chooses the steps, and REVOCATION_STEPS their number. One site always runs, so some broker has each revocation.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 need_tool faketime
 STEPS=${REVOCATION_STEPS:-40}

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # A site is deleted, and restored from a pipe. It has the state of its backup, and the hub counts what was lost.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
 
 need_tool mosquitto_pub mosquitto-clients
 # shellcheck disable=SC2119 # it needs no options

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # After a break-in, an earlier backup is restored and gets new keys. Nothing that the thief has signed or enrolled remains.
 set -euo pipefail
-# shellcheck source=run/recovery-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/../../recovery-lib.sh"
-# shellcheck source=run/rekey-lib.sh
-source "$REPO/run/rekey-lib.sh"
+# shellcheck source=run/lib/recovery.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../lib/recovery.sh"
+# shellcheck source=run/lib/rekey.sh
+source "$REPO/run/lib/rekey.sh"
 
 # shellcheck disable=SC2119 # it needs no options
 start_fabric

@@ -64,6 +64,16 @@ impl Lines {
         Ok(Self { path: path.to_owned(), reader: BufReader::new(file), number: 0, count: 0, last_seq: 0, bytes: 0 })
     }
 
+    /// Reads a whole file, which must have this number of messages.
+    pub(super) fn check(path: &Path, count: u64) -> anyhow::Result<()> {
+        let mut lines = Self::open(path)?;
+        while lines.next()?.is_some() {}
+        let (file, found) = (path.display(), lines.count);
+        let advice = "if you have removed lines on purpose, correct 'count' in the stream's .json file";
+        ensure!(found == count, "'{file}' has {found} messages, but the export has written {count}; {advice}");
+        Ok(())
+    }
+
     /// Returns the next message. An error names its line.
     pub(super) fn next(&mut self) -> anyhow::Result<Option<Message>> {
         self.read().with_context(|| format!("{}:{}", self.path.display(), self.number))

@@ -18,6 +18,7 @@ use tokio::io::AsyncReadExt as _;
 use super::layout::{Description, Kind, Layout, file_name, read_json, write_json};
 use super::progress;
 use super::write_stream::settled;
+use crate::output::complain;
 use crate::stream::{Home, show_time};
 
 /// Suffix of the directory with the facts.
@@ -57,7 +58,7 @@ pub(super) async fn export(home: &Home, layout: &Layout, stream: &str) -> anyhow
     for directory in [&files, &facts] {
         glocal_files::make_secret_directories(directory)
             .with_context(|| format!("cannot make '{}'", directory.display()))?;
-        glocal_files::remove_stale_drafts(directory);
+        glocal_files::remove_drafts(directory);
     }
     let bar = progress(stream, home.repeat(stream, || home.streams.stream_info(stream)).await?.state.bytes);
     let mut names = store.names();
@@ -116,6 +117,12 @@ pub(super) async fn import(
     let is_sealed = config.as_object_mut().and_then(|fields| fields.remove("sealed")) == Some(Value::Bool(true));
     if home.info_if_told(stream).await.is_none() {
         home.ask(stream, &format!("STREAM.CREATE.{stream}"), config).await?;
+    } else {
+        let name = Kind::of(stream).1;
+        let advice = format!(
+            "after an interruption, 'glocal object prune {name} --idle 1s' frees the room of an unfinished one"
+        );
+        complain("note", &format!("{name} exists, and gets the objects that it lacks; {advice}"));
     }
     let bucket = Kind::of(stream).1;
     let store = home.streams.object_store(bucket).await?;
@@ -128,7 +135,7 @@ pub(super) async fn import(
                 let known = Facts::from(&known);
                 ensure!(
                     (known.sha256, known.link) == (facts.sha256, facts.link),
-                    "the bucket has another object '{name}'"
+                    "the bucket has another object '{name}'; delete it to get the exported one"
                 );
             }
             Err(glocal_client::BucketError::NoObject { .. }) if facts.link.is_some() => {

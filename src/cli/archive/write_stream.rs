@@ -39,6 +39,8 @@ pub(super) fn settled(name: &str, config: &Value) -> Value {
 pub(super) async fn import(home: &Home, layout: &Layout, name: &str, description: &Description) -> anyhow::Result<u64> {
     let path = layout.path(name, ".jsonl");
     let count = description.count.unwrap_or(0);
+    // A later run continues behind the last stored message, so it could not add those that a damaged file has lacked.
+    Lines::check(&path, count)?;
     let info = json!({ "config": settled(name, &description.config), "created": description.created, "state": description.state });
     let begun = Import::begin(&home.client, home.streams.clone(), home.timeout, &info).await?;
     let Some(mut import) = begun else {
@@ -57,9 +59,7 @@ pub(super) async fn import(home: &Home, layout: &Layout, name: &str, description
             bar.set_position(sent_bytes);
         }
     }
-    let (file, found) = (path.display(), lines.count);
-    let advice = "if you have removed lines on purpose, correct 'count' in the stream's .json file";
-    ensure!(found == count, "'{file}' has {found} messages, but the export has written {count}; {advice}");
+    ensure!(lines.count == count, "'{}' has changed during the import; delete the stream", path.display());
     import.store(batch).await?;
     for consumer in &description.consumers {
         import.add_consumer(&consumer.config, consumer.next_seq).await?;

@@ -12,7 +12,7 @@ use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
 use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX, USAGE_BACKUP_BYTES_MAX};
 use glocal_core::text::{decode, parse_hex};
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::rekey::ROOT_KEY;
 use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;

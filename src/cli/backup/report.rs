@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::text::shell_word;
 use glocal_core::time::UnixTime;
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 use serde_json::{Map, Value, json};
 
 use super::PIPE;

@@ -11,7 +11,7 @@ use std::process::Command;
 
 use anyhow::Context as _;
 use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FOUND_BYTES_MAX};
-use glocal_fabric::diff::join;
+use glocal_fabric::words::join;
 use glocal_files::{PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::ops::protocol::streams::Keys;
 use serde::{Deserialize, Serialize};

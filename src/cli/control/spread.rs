@@ -12,9 +12,9 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::api::TokenInfo;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
-use glocal_fabric::bundle::sections_of;
-use glocal_fabric::diff::{join, some};
 use glocal_fabric::plan::NodePlan;
+use glocal_fabric::plan::sections_of;
+use glocal_fabric::words::{join, some};
 use serde_json::{Value, json};
 
 use super::{Control, LOOK, PATIENCE, WaitArgs};

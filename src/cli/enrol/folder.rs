@@ -12,7 +12,7 @@ use glocal_core::text::hex;
 use glocal_enroll::Chain;
 use glocal_enroll::device::{KeyKind, Request};
 use glocal_enroll::est::RequestError;
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 
 use super::forms::Forms;

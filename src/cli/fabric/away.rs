@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use glocal_controller::directory::agents;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
-use glocal_fabric::diff::some;
 use glocal_fabric::plan::Away;
+use glocal_fabric::words::some;
 use serde_json::{Value, json};
 
 use super::running::Common;

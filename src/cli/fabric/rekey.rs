@@ -8,7 +8,7 @@ use glocal_controller::directory::{ChangeError, Changed};
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::inspect;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, Ca};
 use glocal_fabric::rekey::{NewRoot, Phase, ROOT_KEY, Rekey};
 use glocal_node::config::Config;

@@ -9,11 +9,11 @@ use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_grants, removals
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
-use glocal_fabric::diff::{join, some};
 use glocal_fabric::inspect::date;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, Ca};
 use glocal_fabric::plan::{BadName, EdgePlan, TenantPlan, label_name, node_name, site_name, tenant_name};
+use glocal_fabric::words::{join, some};
 use glocal_fabric::{Plan, authorities};
 use serde_json::{Value, json};
 
@@ -268,7 +268,13 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         for tenant in removed.filter(|tenant| tenant.streams.is_some()) {
             let advice =
                 "a client of it can take its data along with 'glocal export DIR', which must come before the removal";
-            complain("note", &format!("{}: {advice}; to catch up on that, add the tenant again", tenant.id));
+            complain(
+                "note",
+                &format!(
+                    "{}: {advice}; if that was missed, add the tenant again, and give one client a new token",
+                    tenant.id
+                ),
+            );
         }
         if !args.yes && is_interactive() {
             confirm(&lost)?;
@@ -410,7 +416,7 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
 pub(super) fn open_root(control: &Control) -> anyhow::Result<Ca> {
     let file = |name| control.directory.path(format!("root/{name}"));
     let Some(key) = control.change().root_key else {
-        return Ok(glocal_fabric::issue::open_ca(&file("root.pem"), &file("root.key"))?.0);
+        return Ok(glocal_fabric::key_files::open_ca(&file("root.pem"), &file("root.key"))?.0);
     };
     let der = read_certificates(&file("root.pem"))?.into_iter().next().context("root/root.pem has no certificate")?;
     pki::key_from_pem(&key).and_then(|key| Ca::new(der, key)).context("--root-key")

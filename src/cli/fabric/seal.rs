@@ -7,9 +7,10 @@ use anyhow::Context as _;
 use glocal_controller::directory::{Change, Changed};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::text::hex;
-use glocal_fabric::bundle::tenants_of;
-use glocal_fabric::diff::{self, join};
+use glocal_fabric::diff;
 use glocal_fabric::plan::node_name;
+use glocal_fabric::plan::tenants_of;
+use glocal_fabric::words::join;
 use serde_json::json;
 
 use super::running::Common;

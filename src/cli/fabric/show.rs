@@ -9,9 +9,10 @@ use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::hex;
 use glocal_fabric::apply::now;
-use glocal_fabric::diff::{join, sealing, short};
+use glocal_fabric::diff::{sealing, short};
 use glocal_fabric::inspect::{Certificate, date};
-use glocal_fabric::{bundle, issue, own_ca};
+use glocal_fabric::words::join;
+use glocal_fabric::{bundle, key_files, own_ca};
 use serde_json::{Value, json};
 
 use super::bundle_file;
@@ -26,7 +27,7 @@ pub(super) fn show(path: &Path, root: Option<&Path>, json: bool) -> anyhow::Resu
     let now = now();
     let (contents, signature) = match &root {
         Some(root) => {
-            let roots = issue::read_roots(root)?;
+            let roots = key_files::read_roots(root)?;
             let contents = bundle::verify(&envelope, &roots, now)
                 .with_context(|| file.display().to_string())
                 .hint(format!("it was verified against {}", root.display()))?;

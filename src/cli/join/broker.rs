@@ -146,7 +146,7 @@ fn check_installation(installation: &Installation, node: &NodeId, applicant: &Ap
     let dir = installation.dir.display();
     let refuse = |text: String, hint: &str| Err(usage(text, format!("{hint}; the token is not used")));
     let file = installation.dir.join(ROOT);
-    let known_root = file.exists().then(|| glocal_fabric::issue::read_certificates(&file).unwrap_or_default());
+    let known_root = file.exists().then(|| glocal_fabric::key_files::read_certificates(&file).unwrap_or_default());
     if installation.directory().exists() || known_root.as_ref().is_some_and(|known| !applicant.is_under(known)) {
         return refuse(format!("'{dir}' belongs to a controller, or to another fabric"), "pass another --dir");
     }

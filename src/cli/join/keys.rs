@@ -13,7 +13,7 @@ use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_enroll::Chain;
 use glocal_enroll::api::Brokers;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
 use glocal_core::name::Label;
 use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::own_ca;
 use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{RefusedBundle, Revoked, Scope, Status};

@@ -41,7 +41,10 @@ pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
         copies::print_all(&mut out, &streams)?;
         let closed = home.repeat("streams", || home.streams.closed_streams()).await?;
         if !closed.is_empty() {
-            out.line(&format!("closed until 'glocal migrate' has ended: {}", escape(closed.join(", ").as_bytes())))?;
+            out.line(&format!(
+                "closed until 'glocal migrate' or 'import' has ended: {}",
+                escape(closed.join(", ").as_bytes())
+            ))?;
         }
     }
     out.finish()

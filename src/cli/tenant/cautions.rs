@@ -5,7 +5,7 @@ use glocal_core::access::bundle::{AgentRule, Section, TenantPart};
 use glocal_core::access::identity::Principal;
 use glocal_enroll::Chain;
 use glocal_enroll::api::ClientInfo;
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 
 use super::desk::Desk;
 use crate::failure::with_hint;

@@ -6,7 +6,7 @@ use glocal_client::{BucketConfig, BucketKind, ConsumerConfig, Retention, StreamC
 use glocal_core::jetstream::SYNC_KEY;
 use glocal_core::limits::DUPLICATE_WINDOW_NS_DEFAULT;
 use glocal_core::sender::SENDER_KEY;
-use glocal_fabric::node_config::quoted;
+use glocal_fabric::words::quoted;
 use glocal_settings::units::exact_size;
 
 use crate::stream::copies::show_origin;

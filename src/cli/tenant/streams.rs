@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use glocal_client::{BucketKind, ConsumerConfig};
 use glocal_core::mqtt::RETAINED_STREAM;
-use glocal_fabric::node_config::quoted;
+use glocal_fabric::words::quoted;
 use serde_json::Value;
 
 use super::declared::Declared;

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use serde_json::Value;
 
 use super::BucketInfo;
-use crate::stored::parse_time;
+use crate::streams::parse_time;
 
 /// Revision with the time at which it was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

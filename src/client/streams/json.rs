@@ -74,8 +74,8 @@ pub(super) mod timestamp {
     use time::OffsetDateTime;
     use time::format_description::well_known::Rfc3339;
 
-    use crate::stored::parse_time;
     use crate::streams::nanos;
+    use crate::streams::parse_time;
 
     /// Formats a time. It is moved into the years 1970 to 2262, which the API can store.
     pub(crate) fn format(time: SystemTime) -> Result<String, time::error::Format> {

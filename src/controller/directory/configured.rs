@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use glocal_core::listener::Ports;
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::Plan;
-use glocal_fabric::diff::join;
 use glocal_fabric::plan::NodePlan;
+use glocal_fabric::words::join;
 use glocal_node::config::Config;
 
 /// Values in the form of TOML, by their keys in a configuration.

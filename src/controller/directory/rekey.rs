@@ -11,7 +11,7 @@ use glocal_core::name::Label;
 use glocal_core::text::hex;
 use glocal_fabric::apply::{now, shown_certificate};
 use glocal_fabric::bundle::Revocations;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::rekey::{self, NewRoot, Phase, Rekey};
 use glocal_fabric::{FileError, Plan};

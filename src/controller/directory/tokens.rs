@@ -22,7 +22,7 @@ use glocal_enroll::Chain;
 use glocal_enroll::api::{Extras, Purpose};
 use glocal_fabric::FileError;
 use glocal_fabric::files;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::removed::Removed;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

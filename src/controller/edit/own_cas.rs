@@ -5,7 +5,7 @@ use std::path::Path;
 use glocal_core::access::identity::certificate_facts;
 use glocal_core::text::hex;
 use glocal_fabric::FileError;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::to_pem;
 use toml_edit::{DocumentMut, Item};
 

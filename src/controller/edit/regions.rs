@@ -1,7 +1,7 @@
 //! Removes a region from the *plan*, the file that describes a fabric.
 
 use glocal_core::name::{Label, NodeId};
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 use toml_edit::Item;
 
 use super::{Draft, EditError, tables};

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Bundle, Site};
 use glocal_core::access::identity::KeyId;
-use glocal_fabric::diff::{grant_text, some};
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::diff::grant_text;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::plan::{CaPlan, TenantPlan};
+use glocal_fabric::words::some;
 use glocal_fabric::{Plan, own_ca};
 
 /// Returns what the `old` plan has and the `new` one lacks, in words.

@@ -2,9 +2,9 @@
 //! that describes a fabric.
 
 use glocal_core::name::{NodeId, SiteName, TenantId};
-use glocal_fabric::diff::some;
 use glocal_fabric::plan::TenantPlan;
 use glocal_fabric::plan::exact_size;
+use glocal_fabric::words::some;
 use toml_edit::{ArrayOfTables, Item, Table, value};
 
 use super::{Draft, EditError, has, set_value};

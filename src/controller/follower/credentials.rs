@@ -3,7 +3,7 @@
 
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_enroll::{Authorities, Chain, EnrollError, replace_file, request_renewal, with_proxy};
-use glocal_fabric::issue::{read_certificates, read_roots};
+use glocal_fabric::key_files::{read_certificates, read_roots};
 use glocal_fabric::{FileError, pki};
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
 use glocal_node::context::Context;

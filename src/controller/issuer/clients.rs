@@ -6,7 +6,7 @@ use glocal_enroll::Chain;
 use glocal_enroll::api::{ClientInfo, EarlierKey};
 use glocal_fabric::diff::short;
 use glocal_fabric::inspect::{Certificate, inspect};
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::PkiError;
 use glocal_fabric::rekey;
 use glocal_fabric::removed::Removed;

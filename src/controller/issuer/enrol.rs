@@ -128,7 +128,7 @@ impl Issuer<'_> {
         }
         let holder = match chosen {
             Some(name) => self.chosen_holder(&record.terms, name)?,
-            None => holder_of(&record.terms.purpose).map_err(Refusal::Invalid)?,
+            None => holder_of(&record.terms.purpose)?,
         };
         if holder.place().region() != region {
             return forbidden(format!("the token is for region '{}'", holder.place().region()));
@@ -154,7 +154,7 @@ impl Issuer<'_> {
         let Some((place, _)) = allowed else {
             return forbidden(format!("this token for {pattern} does not let you choose the name '{name}'"));
         };
-        let holder = Holder::agent(&format!("{place}/{name}")).map_err(Refusal::Invalid)?;
+        let holder = Holder::agent(&format!("{place}/{name}"))?;
         if let Holder::Agent(tenant, place) = &holder {
             if self.is_administrator(tenant, place) {
                 return forbidden(format!("{holder} is an administrator, and needs a token of its own"));

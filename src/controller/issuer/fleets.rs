@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use glocal_core::access::bundle::{AgentRule, Section};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::ClientInfo;
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 
 use super::{Issuer, Refusal};
 use crate::directory::agents;

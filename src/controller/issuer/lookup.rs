@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use glocal_core::limits::AGENT_KEYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::Chain;
-use glocal_fabric::issue::{read_certificates, read_roots};
+use glocal_fabric::key_files::{read_certificates, read_roots};
 use glocal_fabric::rekey;
 use glocal_pki::Usage;
 

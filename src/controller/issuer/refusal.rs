@@ -1,5 +1,6 @@
 //! Reasons to refuse a request to the controller.
 
+use crate::names::HolderError;
 use glocal_core::deny::Deny;
 use glocal_fabric::FileError;
 use glocal_fabric::pki::PkiError;
@@ -37,5 +38,11 @@ impl Refusal {
     /// Returns the refusal of a peer's certificate.
     pub(crate) fn of_certificate(reason: Deny) -> Self {
         Self::Forbidden(format!("{}: {}", reason.code(), glocal_pki::refusal_text(reason)))
+    }
+}
+
+impl From<HolderError> for Refusal {
+    fn from(mistake: HolderError) -> Self {
+        Self::Invalid(mistake.to_string())
     }
 }

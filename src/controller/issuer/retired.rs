@@ -10,7 +10,7 @@ use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
 use glocal_core::deny::Deny;
 use glocal_core::name::NodeId;
 use glocal_enroll::Chain;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};
 use glocal_fabric::rekey;
 use rustls_pki_types::CertificateDer;

@@ -8,7 +8,7 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::{Chain, root_name};
 use glocal_fabric::apply::shown_certificate;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::rekey::Rekey;
 use rustls_pki_types::CertificateDer;

@@ -10,11 +10,11 @@ use glocal_core::time::UnixTime;
 use glocal_enroll::api::{CreatedToken, Extras, Purpose, TokenInfo};
 use glocal_enroll::{Secret, Token};
 use glocal_fabric::Plan;
-use glocal_fabric::diff::some;
 use glocal_fabric::inspect::date;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, PkiError};
 use glocal_fabric::removed::Removed;
+use glocal_fabric::words::some;
 
 use super::{Issuer, Refusal};
 use crate::directory::tokens::{self, Creator, Record, Terms};
@@ -66,7 +66,7 @@ impl Issuer<'_> {
     ) -> Result<CreatedToken, Refusal> {
         Self::check_terms(&purpose, uses, ttl_s)?;
         self.check_extras(&purpose, extras)?;
-        let holder = holder_of(&purpose).map_err(Refusal::Invalid)?;
+        let holder = holder_of(&purpose)?;
         self.check_region(&holder, by.is_none())?;
         self.check(&holder)?;
         let removed = self.directory.removed()?;
@@ -163,7 +163,7 @@ impl Issuer<'_> {
     }
 
     fn is_revoked(&self, terms: &Terms) -> Result<bool, Refusal> {
-        let holder = holder_of(&terms.purpose).map_err(Refusal::Invalid)?;
+        let holder = holder_of(&terms.purpose)?;
         let place = holder.place();
         let tenant = match &holder {
             Holder::Agent(tenant, _) => tenant,

@@ -18,7 +18,7 @@ use glocal_core::name::{HostPort, NodeId};
 use glocal_core::text::hex;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
-use glocal_fabric::bundle::tenants_of;
+use glocal_fabric::plan::tenants_of;
 use glocal_fabric::plan::{Away, NodePlan};
 use glocal_node::trust::unix_now;
 use hyper::StatusCode;

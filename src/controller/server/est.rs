@@ -132,7 +132,7 @@ async fn enrol(
 }
 
 fn region_of(purpose: &glocal_enroll::api::Purpose) -> Result<Label, Refusal> {
-    Ok(crate::names::holder_of(purpose).map_err(Refusal::Invalid)?.place().region().clone())
+    Ok(crate::names::holder_of(purpose)?.place().region().clone())
 }
 
 /// Without a region, that of the old certificate counts. Its CA then verifies the certificate.

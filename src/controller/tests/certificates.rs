@@ -1,5 +1,5 @@
 use glocal_fabric::authorities;
-use glocal_fabric::issue::{open_ca, read_roots};
+use glocal_fabric::key_files::{open_ca, read_roots};
 use glocal_fabric::pki::{Ca, LeafKind, LeafRequest};
 
 use super::*;

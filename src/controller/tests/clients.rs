@@ -2,7 +2,7 @@
 
 use glocal_core::access::bundle::Connection;
 use glocal_core::deny::Deny;
-use glocal_fabric::issue::read_roots;
+use glocal_fabric::key_files::read_roots;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use glocal_core::access::bundle::Connection;
 use glocal_core::deny::Deny;
-use glocal_fabric::issue::{open_ca, read_certificates};
+use glocal_fabric::key_files::{open_ca, read_certificates};
 use glocal_fabric::pki::{Ca, LeafKind, LeafRequest};
 use glocal_fabric::rekey::{self, NewRoot};
 use glocal_pki::succession::{is_self_signed, succession};

@@ -1,8 +1,8 @@
 //! The tenants that each broker serves.
 
 use glocal_core::access::bundle::Section;
-use glocal_fabric::bundle::tenants_of;
-use glocal_fabric::diff::join;
+use glocal_fabric::plan::tenants_of;
+use glocal_fabric::words::join;
 
 use super::*;
 use crate::edit::removals;

@@ -58,7 +58,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
 
 fn utf16(order: ByteOrder, bytes: &[u8]) -> Result<Decoded, DecodeError> {
     let error_after = |valid: &str| DecodeError::Utf16(last_line(&plain_lines(valid)));
-    let text = order.decode(bytes).map_err(|valid| error_after(&valid))?;
+    let text = order.decode(bytes).map_err(|broken| error_after(&broken.before))?;
     if ends_with_utf8_settings(bytes) {
         return Err(error_after(&text));
     }
@@ -80,6 +80,13 @@ pub enum ByteOrder {
     Little,
     /// The high byte comes first, as Java writes it.
     Big,
+}
+
+/// Bytes of UTF-16 have an incomplete character.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokenUtf16 {
+    /// The text before it.
+    pub before: String,
 }
 
 impl ByteOrder {
@@ -115,17 +122,17 @@ impl ByteOrder {
     /// Decodes UTF-16.
     ///
     /// # Errors
-    /// The text before the first incomplete character.
-    pub fn decode(self, bytes: &[u8]) -> Result<String, String> {
+    /// [`BrokenUtf16`].
+    pub fn decode(self, bytes: &[u8]) -> Result<String, BrokenUtf16> {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let mut text = String::with_capacity(pairs.len());
         for character in char::decode_utf16(pairs.iter().map(|pair| self.unit(*pair))) {
             match character {
                 Ok(character) => text.push(character),
-                Err(_) => return Err(text),
+                Err(_) => return Err(BrokenUtf16 { before: text }),
             }
         }
-        if rest.is_empty() { Ok(text) } else { Err(text) }
+        if rest.is_empty() { Ok(text) } else { Err(BrokenUtf16 { before: text }) }
     }
 }
 

@@ -12,6 +12,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
 
+use super::QuestionError;
 use super::agent_name;
 use crate::session::home_port::Port;
 use crate::shared::Shared;
@@ -58,13 +59,13 @@ impl Selection {
     /// Checks the name of the client.
     ///
     /// # Errors
-    /// A text for the asker.
-    pub fn check(&self) -> Result<(), String> {
+    /// [`QuestionError::Client`].
+    pub fn check(&self) -> Result<(), QuestionError> {
         let is_uid = !self.agent.is_empty() && self.agent.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_uid || NodeId::parse(&self.agent).is_ok() {
             return Ok(());
         }
-        Err(format!("'{}' is neither <region>/<name> nor the uid of a certificate", self.agent.escape_debug()))
+        Err(QuestionError::Client(self.agent.clone()))
     }
 
     /// Returns the order for this broker's store, whose answer has the `ticket`. It visits all sessions of the tenant.

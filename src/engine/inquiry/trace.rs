@@ -30,6 +30,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::{Time, UnixTime};
 use serde::{Deserialize, Serialize};
 
+use super::QuestionError;
 use super::reach::{Edges, cuts};
 use super::usage::{session_name, shown_filter};
 use super::{Asker, Rank, agent_name};
@@ -170,10 +171,10 @@ impl Tracer<'_> {
     /// Returns this broker's step.
     ///
     /// # Errors
-    /// A text for the asker, if the class or the agent is malformed.
-    pub fn step(&self, probe: &Probe) -> Result<Step, String> {
+    /// [`QuestionError`], if the class or the agent is malformed.
+    pub fn step(&self, probe: &Probe) -> Result<Step, QuestionError> {
         let class = probe.class.as_deref().map_or(Some(Class::Live), Class::from_name);
-        let class = class.ok_or("the classes are live, tele, ctrl and bulk")?;
+        let class = class.ok_or(QuestionError::Class)?;
         let publisher = self.publisher(probe)?;
         let mut step = Step {
             node: self.shared.node.to_string(),
@@ -216,11 +217,11 @@ impl Tracer<'_> {
         }
     }
 
-    fn publisher(&self, probe: &Probe) -> Result<Arc<Principal>, String> {
+    fn publisher(&self, probe: &Probe) -> Result<Arc<Principal>, QuestionError> {
         let Some(agent) = &probe.agent else { return Ok(Arc::clone(&self.asker.principal)) };
         let without_tenant = agent.strip_prefix(&format!("{}/", self.tenant.id())).filter(|rest| rest.contains('/'));
         let name = NodeId::parse(without_tenant.unwrap_or(agent))
-            .map_err(|_| format!("a client is written <region>/<name> or {}/<region>/<name>", self.tenant.id()))?;
+            .map_err(|_| QuestionError::Publisher(self.tenant.id().to_string()))?;
         let (region, agent) = (name.region().clone(), name.agent().clone());
         Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
     }

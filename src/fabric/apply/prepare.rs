@@ -17,15 +17,16 @@ use rustls_pki_types::CertificateDer;
 
 use self::leaves::{Leaves, is_ageing};
 use self::signing::Known;
-use super::{Action, Applied, ApplyError, Item, Options, Write};
+use super::{Action, Applied, Item, Options, Write};
 use crate::bundle::{self, Issuers};
+use crate::error::ApplyError;
 use crate::files::{self, FileError};
 use crate::inspect::{date, inspect};
 use crate::own_ca::OwnCas;
 use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
 use crate::plan::{NodePlan, Plan};
 use crate::rekey::{History, ROOT_KEY};
-use crate::{former_defaults, issue, node_config};
+use crate::{former_defaults, key_files, node_config};
 
 mod away;
 mod defaults;
@@ -451,7 +452,7 @@ impl Work<'_> {
         let given = self.options.running.as_ref().and_then(|running| running.root_key.as_ref());
         let read = match given.filter(|_| path == Path::new(ROOT_KEY)) {
             Some(pem) => pki::key_from_pem(pem).map(Some).map_err(FileError::at(Path::new("--root-key"))),
-            None => issue::read_private_key(&self.out.join(path)),
+            None => key_files::read_private_key(&self.out.join(path)),
         };
         match read {
             Ok(key) => key,

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use glocal_core::name::TenantId;
 use glocal_settings::Reader;
 
-use super::parse::distinct;
 use super::{Plan, TenantPlan};
+use crate::plan::values::distinct;
 
 /// Entry that stands for the region CAs.
 const REGIONS: &str = "regions";

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::name::{NodeId, TenantId};
 
 use super::{EdgePlan, Plan, TenantPlan};
-use crate::diff::{join, some};
+use crate::words::{join, some};
 
 /// Number of gaps that the warnings name. The last warning counts the rest.
 const NAMED: usize = 10;

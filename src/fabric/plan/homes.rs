@@ -12,10 +12,10 @@ use glocal_settings::{At, RawValue, Reader};
 
 use super::names::{ReadName as _, node_name};
 use super::omitted::{QUOTA_WITHOUT_HOME, Quotas};
-use super::parse::{OFF, distinct};
-use super::topology::known_node;
 use super::{NodePlan, Plan, TenantPlan};
-use crate::bundle::tenants_of;
+use crate::plan::tenants_of;
+use crate::plan::values::known_node;
+use crate::plan::values::{OFF, distinct};
 
 const KEY: &str = "home";
 const STORE: &str = "stream_store";
@@ -60,7 +60,7 @@ impl NodePlan {
 
 /// Returns a home as the value of its key.
 pub(crate) fn in_plan(home: &Home) -> String {
-    let names = crate::diff::join(home.brokers().iter().map(|broker| format!("\"{broker}\"")));
+    let names = crate::words::join(home.brokers().iter().map(|broker| format!("\"{broker}\"")));
     if home.is_cell() { format!("[{names}]") } else { names }
 }
 

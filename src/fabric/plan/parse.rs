@@ -2,7 +2,6 @@
 //! tenants, then the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -30,15 +29,14 @@ use super::rules::{PlanOrigin, read_granted, read_rules, read_unlisted};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::sites::{check_sites, read_sites};
-use super::topology::{known_node, read_edges, read_nodes};
+use super::topology::{read_edges, read_nodes};
 use super::{AgentPlan, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
-use crate::bundle::sections_of;
+use crate::plan::sections_of;
+use crate::plan::values::known_node;
+use crate::plan::values::{OFF, distinct, each, is_new, listed, word};
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
 const MAX_PAYLOAD_BYTES_MIN: u32 = 1024;
-
-/// Value of `resigner` and `home` that names no broker.
-pub(super) const OFF: &str = "off";
 
 /// Declared tenants by id.
 type Tenants<'p> = BTreeMap<&'p TenantId, &'p TenantPlan>;
@@ -153,25 +151,6 @@ fn check_tenant_names(root: &Reader<'_>, plan: &Plan) {
     }
 }
 
-/// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all keys of a table before it returns.
-pub(super) fn each<'a, T>(
-    root: &Reader<'a>,
-    key: &'static str,
-    most: usize,
-    mut read: impl FnMut(&Reader<'a>) -> Option<T>,
-) -> Vec<T> {
-    let tables = root.tables(key);
-    if let Some(first) = tables.get(most) {
-        first.at.report(format!("more than {most} of them"));
-    }
-    let read = |table: &Reader<'a>| {
-        let value = read(table);
-        table.finish();
-        value
-    };
-    tables.iter().take(most).filter_map(read).collect()
-}
-
 fn text<'a>(table: &Reader<'a>, key: &'static str, required: bool) -> Option<At<'a, String>> {
     if required { table.required(key) } else { table.string(key) }
 }
@@ -184,39 +163,9 @@ pub(super) fn tenant<'a>(table: &Reader<'a>, key: &'static str) -> Option<At<'a,
     table.required(key)?.name(tenant_name)
 }
 
-/// Reads a required key that has one of some words. Returns the word's value.
-pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&str, T)]) -> Option<T> {
-    let value = table.required(key)?.parse(|text| {
-        let found = words.iter().find(|(word, _)| word == text).map(|(_, value)| *value);
-        let known = || words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
-        found.ok_or_else(|| format!("'{}' is none of {}", text.escape_debug(), known()))
-    });
-    Some(value?.value)
-}
-
 /// Parses the texts of a list, if there is one. Reports failures.
 fn parsed<'a, T>(list: Option<Vec<At<'a, String>>>, parse: impl Fn(At<'a, String>) -> Option<T>) -> Vec<T> {
     list.into_iter().flatten().filter_map(parse).collect()
-}
-
-/// Returns the values in order. Reports duplicates.
-pub(super) fn distinct<T: Clone + Ord + Display>(values: &[At<'_, T>], what: &str) -> Vec<T> {
-    let mut seen = BTreeSet::new();
-    values.iter().filter(|at| is_new(at, &mut seen, what)).map(|at| at.value.clone()).collect()
-}
-
-/// Adds a name to those declared so far. Reports a name that is already there.
-pub(super) fn is_new<T: Clone + Ord + Display>(at: &At<'_, T>, seen: &mut BTreeSet<T>, what: &str) -> bool {
-    let is_new = seen.insert(at.value.clone());
-    if !is_new {
-        at.report(format!("{what} '{}' is declared twice", at.value));
-    }
-    is_new
-}
-
-pub(super) fn listed<T: Display>(items: impl Iterator<Item = T>) -> String {
-    let names: Vec<String> = items.take(8).map(|i| i.to_string()).collect();
-    if names.is_empty() { "none is declared".to_owned() } else { format!("declared: {}", names.join(", ")) }
 }
 
 fn known_region(at: &At<'_, Label>, regions: &[Label]) -> Option<Label> {

@@ -13,10 +13,11 @@ use glocal_core::name::Label;
 use glocal_core::text::{hex, parse_hex};
 use glocal_settings::{ConfigErrors, Problem, Reader};
 
-use super::parse::{each, label, parse_with, read_grant, tenant};
+use super::parse::{label, parse_with, read_grant, tenant};
 use super::rules::{PlanOrigin, read_rules, read_unlisted};
 use crate::inspect::date;
-use crate::node_config::quoted;
+use crate::plan::values::each;
+use crate::words::quoted;
 
 /// Keys of the file that concern the tenant's part of the bundle.
 const KEYS: [&str; 6] = ["base", "owner_only_replies", "unlisted", "rule", "grant", "revocation"];

@@ -8,7 +8,7 @@ use glocal_core::name::HostPort;
 use glocal_settings::Reader;
 
 use super::NodePlan;
-use super::topology::without_final_dot;
+use crate::plan::values::without_final_dot;
 
 /// Public addresses of one broker.
 pub type PublicAddresses = BTreeMap<Listener, HostPort>;

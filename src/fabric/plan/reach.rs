@@ -6,8 +6,8 @@ use glocal_core::name::HostPort;
 use glocal_settings::Reader;
 
 use super::shared_port::TUNNEL_SCHEME;
-use super::topology::loopback;
 use super::{NodePlan, Plan};
+use crate::plan::values::loopback;
 
 /// Warns of brokers that other machines cannot reach, and of edges that dial their own machine instead of the peer's.
 pub(super) fn warn_of_loopback(root: &Reader<'_>, plan: &Plan) {

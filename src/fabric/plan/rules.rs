@@ -7,7 +7,7 @@ use glocal_settings::{At, Reader};
 use glocal_wire::mqtt::names::{filters_of, topic_warning};
 
 use super::names::{ReadName as _, label_name};
-use super::parse::word;
+use crate::plan::values::word;
 
 /// Tokens that other brokers replace by the name of a client.
 const FOREIGN_PLACEHOLDERS: [&str; 4] = ["%u", "%c", "%25u", "%25c"];

@@ -5,10 +5,10 @@ use glocal_core::name::NodeId;
 use glocal_settings::Reader;
 
 use super::names::{ReadName as _, node_name};
-use super::parse::distinct;
-use super::topology::known_node;
 use super::{NodePlan, Plan, TenantPlan};
-use crate::bundle::tenants_of;
+use crate::plan::tenants_of;
+use crate::plan::values::distinct;
+use crate::plan::values::known_node;
 
 const KEY: &str = "sealed_at";
 

@@ -6,8 +6,9 @@ use glocal_core::listener::Listener;
 use glocal_core::name::NodeId;
 use glocal_settings::Reader;
 
-use super::topology::matching;
 use super::{NodePlan, Plan, TenantPlan};
+use crate::plan::values::matching;
+use glocal_core::name::TenantId;
 
 const KEY: &str = "tenants";
 
@@ -19,7 +20,7 @@ impl NodePlan {
 }
 
 impl Plan {
-    /// Returns true if a broker needs a tenant's section, see [`tenants_of`](crate::bundle::tenants_of).
+    /// Returns true if a broker needs a tenant's section, see [`tenants_of`](crate::plan::tenants_of).
     pub fn serves(&self, node: &NodePlan, tenant: &TenantPlan) -> bool {
         node.is_site_of(tenant)
             || self.is_everywhere(tenant)
@@ -69,4 +70,30 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
             }
         }
     }
+}
+
+/// Returns the tenants with sections that a broker needs: tenants on its edges, tenants of its region that its key
+/// `tenants` does not leave out, superusers, and tenants without regions, which any broker may give to clients without a certificate.
+#[must_use]
+pub fn tenants_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
+    let carried: BTreeSet<&TenantId> = plan.edges_of(node).flat_map(|edge| &edge.tenants).collect();
+    let planned = plan.node(node);
+    plan.tenants
+        .iter()
+        .filter(|tenant| {
+            plan.is_everywhere(tenant)
+                || planned.is_some_and(|node| node.is_site_of(tenant))
+                || carried.contains(&tenant.id)
+        })
+        .map(|tenant| tenant.id.clone())
+        .collect()
+}
+
+/// Returns the tenants with sections in a broker's bundle. The controller has all, because it issues their agents.
+#[must_use]
+pub fn sections_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
+    if plan.controller().is_some_and(|controller| controller.id == *node) {
+        return plan.tenants.iter().map(|tenant| tenant.id.clone()).collect();
+    }
+    tenants_of(plan, node)
 }

@@ -10,9 +10,9 @@ use glocal_settings::{At, Reader};
 use super::gaps::{Neighbours, reachable};
 use super::names::{ReadName as _, node_name, site_name};
 use super::omitted::Quotas;
-use super::parse::{OFF, each, is_new};
-use super::topology::known_node;
 use super::{NodePlan, Plan, TenantPlan};
+use crate::plan::values::known_node;
+use crate::plan::values::{OFF, each, is_new};
 
 impl TenantPlan {
     /// Returns true if it stores streams at further brokers than its home.

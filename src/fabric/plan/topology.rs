@@ -6,25 +6,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use glocal_core::limits::{EDGES_MAX, NODES_MAX};
 use glocal_core::listener::{Listener, PORT_DEFAULT, Ports, Transport};
-use glocal_core::name::{HostPort, Label, NodeId, TenantId};
+use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_settings::{At, Reader};
 use rustls_pki_types::ServerName;
 
 use super::homes::read_store;
 use super::names::{ReadName as _, label_name, node_name};
-use super::parse::{distinct, each, is_new, listed, word};
 use super::public::{check_addresses, read_addresses};
 use super::shared_port::TUNNEL_SCHEME;
 use super::{EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, TenantPlan};
-
-pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Option<&'a NodePlan> {
-    let found = nodes.iter().find(|n| n.id == at.value);
-    if found.is_none() {
-        let list = listed(nodes.iter().map(|n| &n.id));
-        at.report_reference(format!("unknown broker '{}'; {list}", at.value));
-    }
-    found
-}
+use crate::plan::values::{distinct, each, is_new, listed, word};
+use crate::plan::values::{known_node, loopback, matching, without_final_dot};
 
 pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> {
     let mut seen = BTreeSet::new();
@@ -71,22 +63,6 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
         });
         node.ops_listen = format!("127.0.0.1:{port}");
     }
-}
-
-/// Returns the address of a loopback host. All names under `localhost` are loopback (RFC 6761).
-pub fn loopback(host: &str) -> Option<IpAddr> {
-    let domain = host.trim_end_matches('.').rsplit('.').next()?;
-    if domain.eq_ignore_ascii_case("localhost") {
-        return Some(Ipv4Addr::LOCALHOST.into());
-    }
-    host.parse().ok().filter(IpAddr::is_loopback)
-}
-
-/// Returns a host without the final dot of an absolute name. No certificate may have this dot (RFC 5280 section 4.2.1.6), and some
-/// clients refuse every certificate if they dial a name with it.
-#[must_use]
-pub fn without_final_dot(host: &str) -> &str {
-    host.strip_suffix('.').filter(|rest| !rest.is_empty() && !rest.ends_with('.')).unwrap_or(host)
 }
 
 /// Returns a loopback address if all hosts are loopback, otherwise all addresses of both families.
@@ -272,33 +248,4 @@ fn default_address(node: &NodePlan) -> Option<String> {
     let host = if node.listen.is_unspecified() { node.host()?.clone() } else { node.listen.to_string() };
     let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
     Some(format!("{host}:{}", node.ports.number(Listener::Bridge)))
-}
-
-/// Returns the tenants that match the patterns, in the order of the plan. Patterns have the grammar of node
-/// configurations: an id, a prefix followed by `*`, or `*`. Only its id matches the namespace of shared names.
-pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId> {
-    let mut chosen = BTreeSet::new();
-    for pattern in patterns {
-        let text = pattern.value.as_str();
-        let matched: Vec<&TenantId> = match text.strip_suffix('*') {
-            Some(prefix) => {
-                let ids = tenants.iter().map(|t| &t.id).filter(|id| !id.is_shared());
-                ids.filter(|id| id.as_str().starts_with(prefix)).collect()
-            }
-            None => tenants.iter().map(|t| &t.id).filter(|id| id.as_str() == text).collect(),
-        };
-        if matched.is_empty() {
-            let list = listed(tenants.iter().map(|t| &t.id));
-            let text = match (text.find('*'), text.len()) {
-                (None, _) => format!("unknown tenant '{}'; {list}", text.escape_debug()),
-                (Some(at), length) if at + 1 < length => {
-                    format!("'{}' has '*' elsewhere than at its end", text.escape_debug())
-                }
-                _ => format!("no tenant matches '{}'; {list}", text.escape_debug()),
-            };
-            pattern.report_reference(text);
-        }
-        chosen.extend(matched);
-    }
-    tenants.iter().map(|t| &t.id).filter(|id| chosen.contains(id)).cloned().collect()
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::document;
 use crate::bundle::EPOCH;
 use crate::files::FileError;
-use crate::issue::{LINKS, read_certificates};
+use crate::key_files::{LINKS, read_certificates};
 use crate::pki;
 
 pub(super) const STATE: &str = "rekey.toml";

@@ -13,7 +13,7 @@ use super::history::retired_cas;
 use super::journal::Journal;
 use crate::files::FileError;
 use crate::inspect::inspect;
-use crate::issue::{find_certificates, open_ca, read_certificates, start_of_validity};
+use crate::key_files::{find_certificates, open_ca, read_certificates, start_of_validity};
 use crate::pki::{self, DAY_SECONDS, LeafKind, LeafRequest, PkiError};
 
 /// Returns the PEM files of brokers and agents, below the directory.

@@ -15,7 +15,7 @@ fn fabric() -> tempfile::TempDir {
 
 fn head_of(dir: &Path, path: &str) -> (Envelope, glocal_core::access::bundle::Bundle) {
     let envelope = bundle::read(&dir.join(path)).unwrap();
-    let roots = issue::read_roots(&dir.join("root/root.pem")).unwrap();
+    let roots = key_files::read_roots(&dir.join("root/root.pem")).unwrap();
     let checked = bundle::verify(&envelope, &roots, UnixTime(NOW.0 + 86_400)).unwrap();
     (envelope, checked)
 }

@@ -75,7 +75,9 @@ fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
         Kind::Host => {
             check_host(text).map(|host| Value::Text(host.to_owned())).map_err(|e| Wrong::Value(e.to_string()))
         }
-        Kind::Database => DatabaseUrl::parse(text).map(Value::Database).map_err(Wrong::Value),
+        Kind::Database => {
+            DatabaseUrl::parse(text).map(Value::Database).map_err(|error| Wrong::Value(error.to_string()))
+        }
         Kind::Path if text.is_empty() => Err(Wrong::Type),
         Kind::Path => join(directory, text).map(Value::Path),
         Kind::SecretPem { .. } if text.is_empty() => Err(Wrong::Type),

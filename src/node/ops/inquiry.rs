@@ -183,7 +183,7 @@ impl<'j> Job<'j> {
             let now = context.clock.now();
             let tracer =
                 Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now, date: unix_now() };
-            let mut step = tracer.step(&probe)?;
+            let mut step = tracer.step(&probe).map_err(|mistake| mistake.to_string())?;
             tracer.doubt_publisher(&probe, trust.bundle(), &mut step);
             Ok(step)
         })

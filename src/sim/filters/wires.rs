@@ -16,7 +16,7 @@ use glocal_engine::shared::link_state;
 use super::site::{COMMANDS, Site};
 use crate::broker::{incoming, link_message};
 use crate::graph::{Ends, pair};
-use crate::load::turns::{Kind, Meter};
+use crate::meter::{Kind, Meter};
 use crate::oracle::{Violation, ensure};
 use crate::random::Random;
 

@@ -1,8 +1,9 @@
 //! Tests of the load with different shapes. The load itself checks that all messages arrive.
 
 use super::fanout::FanOut;
-use super::turns::{Input, Kind, store};
+use super::turns::{Input, store};
 use super::*;
+use crate::meter::Kind;
 use crate::random::Random;
 
 fn carry(shape: Shape, batches: usize) -> u64 {

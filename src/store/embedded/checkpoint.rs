@@ -19,10 +19,10 @@ use super::tables::{SizeChange, Stored, write_heads, write_rows};
 use super::{Changes, Embedded, Files, Logged};
 use crate::address::addresses;
 use crate::edit::{self, Edits};
+use crate::embedded::snapshot::Tables;
 use crate::ledger::Counts;
 use crate::memtable::Memtable;
 use crate::quarantine::{Zones, lost_near};
-use crate::snapshot::Tables;
 use crate::version::{FORMAT, Layout};
 use crate::{StoreError, keys, recent_heads, segment};
 

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use super::{Changes, Embedded, Files};
 use crate::edit::{Edit, Edits};
+use crate::embedded::snapshot::Snapshot;
 use crate::ledger::Segment;
 use crate::limits::COMPACTION_READS_MAX;
 use crate::segment::{self, Appender, Entry, Pointer};
-use crate::snapshot::Snapshot;
 use crate::{StoreError, disk};
 
 #[derive(Debug, Default)]

@@ -9,12 +9,13 @@ use redb::{CursorError, ReadTransaction, ReadableTable, Table, TableDefinition, 
 use super::Sizes;
 use crate::address::{ADDRESS_BYTES, Address, address, addresses};
 use crate::edit::{self, Edit, Edits};
+use crate::embedded::snapshot::damaged;
 use crate::heads::HeadsMut;
 use crate::ledger::{Growth, SEGMENTS};
 use crate::limits::APPENDED_ROWS_MIN;
 use crate::recent_heads;
 use crate::segment::Pointer;
-use crate::snapshot::{ROWS, damaged};
+use crate::tree::ROWS;
 use crate::version::SIZES;
 
 type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;

@@ -27,17 +27,45 @@ pub struct DatabaseUrl {
     pub(super) binds_channel: bool,
 }
 
+/// Mistake in the URL of a database. Its text is the rest of a sentence, and never repeats the URL, which may contain a password.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    /// It has another scheme.
+    #[error("does not begin with postgresql://; {FORM}")]
+    Scheme,
+    /// It has a password.
+    #[error("contains a password; put it into the file of stream_store_password_file")]
+    Password,
+    /// It cannot be parsed.
+    #[error("is malformed; {FORM}")]
+    Malformed,
+    /// It lacks this part.
+    #[error("names no {0}; {FORM}")]
+    Lacks(&'static str),
+    /// It has too many hosts.
+    #[error("names more than {DATABASE_HOSTS_MAX} hosts")]
+    TooManyHosts,
+    /// It has a parameter that may be anything, also a password.
+    #[error(
+        "has an unknown parameter after the '?'; remove all except sslmode, channel_binding and target_session_attrs"
+    )]
+    UnknownParameter,
+    /// It has this known parameter, and the text says what to do instead.
+    #[error("has the parameter '{0}', which a broker cannot follow; {1}")]
+    Parameter(String, &'static str),
+}
+
 impl DatabaseUrl {
     /// Parses `postgresql://role@host:port,host:port/database`, with the parameters that providers print.
     ///
     /// # Errors
-    /// Rest of a sentence about the URL. It never repeats the URL, which may contain a password.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// [`UrlError`].
+    pub fn parse(text: &str) -> Result<Self, UrlError> {
         if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
-            return Err(format!("does not begin with postgresql://; {FORM}"));
+            return Err(UrlError::Scheme);
         }
         if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
-            return Err("contains a password; put it into the file of stream_store_password_file".to_owned());
+            return Err(UrlError::Password);
         }
         let (text, parameters) = text.split_once('?').unwrap_or((text, ""));
         let mut binds_channel = false;
@@ -45,29 +73,28 @@ impl DatabaseUrl {
             check_parameter(parameter)?;
             binds_channel |= parameter == "channel_binding=require";
         }
-        let config: tokio_postgres::Config = text.parse().map_err(|_| format!("is malformed; {FORM}"))?;
-        let lacks = |part: &str| format!("names no {part}; {FORM}");
-        let role = config.get_user().filter(|role| !role.is_empty()).ok_or_else(|| lacks("role"))?;
-        let database = config.get_dbname().ok_or_else(|| lacks("database"))?;
+        let config: tokio_postgres::Config = text.parse().map_err(|_| UrlError::Malformed)?;
+        let role = config.get_user().filter(|role| !role.is_empty()).ok_or(UrlError::Lacks("role"))?;
+        let database = config.get_dbname().ok_or(UrlError::Lacks("database"))?;
         let mut hosts = Vec::new();
         for (host, port) in config.get_hosts().iter().zip(config.get_ports()) {
             match host {
                 Host::Tcp(name) if !name.is_empty() => hosts.push((name.clone(), *port)),
-                _ => return Err(lacks("host")),
+                _ => return Err(UrlError::Lacks("host")),
             }
         }
         if hosts.is_empty() {
-            return Err(lacks("host"));
+            return Err(UrlError::Lacks("host"));
         }
         if hosts.len() > DATABASE_HOSTS_MAX {
-            return Err(format!("names more than {DATABASE_HOSTS_MAX} hosts"));
+            return Err(UrlError::TooManyHosts);
         }
         Ok(Self { role: role.to_owned(), hosts, database: database.to_owned(), binds_channel })
     }
 }
 
 /// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed list.
-fn check_parameter(parameter: &str) -> Result<(), String> {
+fn check_parameter(parameter: &str) -> Result<(), UrlError> {
     let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     let advice = match (name, value) {
         ("sslmode", "require" | "verify-ca" | "verify-full")
@@ -85,12 +112,9 @@ fn check_parameter(parameter: &str) -> Result<(), String> {
         ("application_name" | "connect_timeout" | "options" | "sslnegotiation" | "gssencmode" | "pgbouncer", _) => {
             "remove it"
         }
-        _ => {
-            let known = "sslmode, channel_binding and target_session_attrs";
-            return Err(format!("has an unknown parameter after the '?'; remove all except {known}"));
-        }
+        _ => return Err(UrlError::UnknownParameter),
     };
-    Err(format!("has the parameter '{name}', which a broker cannot follow; {advice}"))
+    Err(UrlError::Parameter(name.to_owned(), advice))
 }
 
 impl fmt::Display for DatabaseUrl {

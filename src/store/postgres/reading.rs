@@ -16,8 +16,8 @@ use super::statement::Call;
 use super::{Length, Postgres, View};
 use crate::StoreError;
 use crate::address::{Address, address, key_in};
+use crate::embedded::snapshot::pass;
 use crate::limits::{PAGE_BYTES_MAX, PAGE_RANGES_MAX, PAGE_ROWS_MAX};
-use crate::snapshot::pass;
 
 const READ: Call = Call { function: "glocal_read", columns: "part, key, value" };
 

@@ -1,4 +1,4 @@
-//! PostgreSQL server for one test, from `run/postgres-lib.sh`, and a relay in front of it that loses or holds bytes.
+//! PostgreSQL server for one test, from `run/lib/postgres.sh`, and a relay in front of it that loses or holds bytes.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -46,7 +46,7 @@ impl Cluster {
     fn command(&self, script: &str) -> Command {
         let mut command = Command::new("bash");
         command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-        command.args(["-c", &format!("source run/lib.sh && source run/postgres-lib.sh && {script}")]);
+        command.args(["-c", &format!("source run/lib.sh && source run/lib/postgres.sh && {script}")]);
         command.env("DB", self.dir.path().join("db"));
         command
     }

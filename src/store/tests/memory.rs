@@ -8,7 +8,7 @@ use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows
 use parking_lot::Mutex;
 
 use super::{Model, apply};
-use crate::snapshot::pass;
+use crate::embedded::snapshot::pass;
 
 #[derive(Clone, Default)]
 pub(super) struct Memory(Arc<Mutex<HashMap<TenantId, (Term, Model)>>>);

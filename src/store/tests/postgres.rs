@@ -68,7 +68,7 @@ fn urls_have_no_secrets_and_errors_do_not_repeat_them() {
         ("postgresql://a@%2Frun/c", "names no host"),
         ("postgresql://a@1,2,3,4,5,6,7,8,9/c", "more than 8 hosts"),
     ] {
-        let error = DatabaseUrl::parse(text).unwrap_err();
+        let error = DatabaseUrl::parse(text).unwrap_err().to_string();
         assert!(error.contains(reason) && !error.contains("secret"), "{text}: {error}");
     }
 }

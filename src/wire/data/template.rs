@@ -3,9 +3,10 @@
 use bytes::BytesMut;
 use glocal_core::name::Class;
 
-use super::{DataHead, DataKind, FLAG_SEQ, FLAG_TTL, LEN_BYTES, PREFIX_BYTES, Prefix, SEQ_BYTES, TailLengths};
+use super::{DataHead, FLAG_SEQ, FLAG_TTL, PREFIX_BYTES, Prefix, SEQ_BYTES, TailLengths};
 use crate::EncodeError;
-use crate::frame::FrameLimits;
+use crate::layout::FrameLimits;
+use crate::layout::{DataKind, LEN_BYTES};
 
 /// Offset of the flags in the prefix.
 const FLAGS_AT: usize = 5;

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::ext::ExtBuilder;
 use crate::golden::{data_frames, encode};
+use glocal_core::limits::RAW_BYTES_MAX;
 
 fn publish() -> Vec<u8> {
     let mut out = BytesMut::new();

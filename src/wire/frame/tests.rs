@@ -4,8 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::control::{Control, Ping};
-use crate::data::{DataHead, DataKind};
+use crate::data::DataHead;
 use crate::golden::{control_bytes, controls, data_frames};
+use crate::layout::DataKind;
+use glocal_core::limits::{CONTROL_BYTES_MAX, CONTROL_BYTES_MAX_BEFORE_HELLO};
 
 const OPEN: FrameLimits = FrameLimits::open(1024);
 

@@ -7,7 +7,7 @@ use crate::support::eventually_blocking;
 
 /// Returns the day on which the certificate of a broker that has joined ends.
 fn last_day(site: &Machine) -> i64 {
-    let chain = glocal_fabric::issue::read_certificates(&site.path("state/node.pem")).unwrap();
+    let chain = glocal_fabric::key_files::read_certificates(&site.path("state/node.pem")).unwrap();
     (glocal_enroll::Chain::new(chain).unwrap().ends().0 - glocal_fabric::apply::now().0 + 43_200) / 86_400
 }
 

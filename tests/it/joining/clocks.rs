@@ -5,7 +5,7 @@ use super::sites::{native_address, soon_says};
 use crate::support::eventually_blocking;
 
 fn start_of_certificate(machine: &Machine, file: &str) -> i64 {
-    let chain = glocal_fabric::issue::read_certificates(&machine.path(file)).unwrap();
+    let chain = glocal_fabric::key_files::read_certificates(&machine.path(file)).unwrap();
     glocal_enroll::Chain::new(chain).unwrap().name().not_before.0
 }
 

@@ -53,8 +53,8 @@ fn a_host_may_end_with_a_dot() {
         plan.replace("\"localhost\"", "'localhost.', 'hq.example.'").replace("enroll_port", &address)
     });
     hub.machine.ok(&["fabric", "apply"]);
-    let leaf =
-        glocal_fabric::issue::read_certificates(&hub.machine.path("state/fabric/nodes/hq-broker/node.pem")).unwrap();
+    let leaf = glocal_fabric::key_files::read_certificates(&hub.machine.path("state/fabric/nodes/hq-broker/node.pem"))
+        .unwrap();
     for host in ["hq.example", "hq.example."] {
         assert!(glocal_pki::names_host(&leaf[0], &host.try_into().unwrap()), "{host}");
     }

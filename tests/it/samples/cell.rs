@@ -30,7 +30,7 @@ struct Server {
 impl Server {
     fn shell(&self, script: &str) -> Command {
         let mut command = Command::new("bash");
-        command.arg("-c").arg(format!("set -eo pipefail; source run/lib.sh; source run/postgres-lib.sh\n{script}"));
+        command.arg("-c").arg(format!("set -eo pipefail; source run/lib.sh; source run/lib/postgres.sh\n{script}"));
         command.current_dir(root()).env("DB", &self.dir).env("OFFSET", format!("{:+}", self.offset_s - 60));
         command
     }

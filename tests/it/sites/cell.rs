@@ -13,7 +13,7 @@ struct Database(PathBuf);
 impl Database {
     fn shell(&self, script: &str) -> Output {
         let mut command = Command::new("bash");
-        command.arg("-c").arg(format!("set -eo pipefail; source run/lib.sh; source run/postgres-lib.sh\n{script}"));
+        command.arg("-c").arg(format!("set -eo pipefail; source run/lib.sh; source run/lib/postgres.sh\n{script}"));
         command.current_dir(crate::tidy::root()).env("DB", &self.0).output().unwrap()
     }
 

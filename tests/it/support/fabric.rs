@@ -6,7 +6,7 @@ use std::process::Command;
 
 use glocal_client::{Address, Client, ConnectError, ConnectOptions, PemSource, Scheme};
 use glocal_core::access::bundle::Head;
-use glocal_fabric::issue::open_ca;
+use glocal_fabric::key_files::open_ca;
 use glocal_fabric::pki::{self, Ca, LeafKind, LeafRequest};
 use glocal_fabric::testing::{Forge, Forged};
 use glocal_fabric::{Plan, apply};

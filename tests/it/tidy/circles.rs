@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{report, scan};
 
-/// Folders without import circles.
-const WITHOUT_CIRCLES: &[&str] = &["src/cli/", "src/core/", "src/engine/", "src/node/"];
+/// The parts of the keeper share one state, and call each other in both directions.
+const WITH_CIRCLES: &str = "stream";
 
 /// Place of a module in its crate, such as `["table", "leaf"]`; empty for `lib.rs`.
 type Module = Vec<String>;
 
 #[test]
 fn modules_import_each_other_in_no_circles() {
-    for folder in WITHOUT_CIRCLES {
-        let sources = scan::sources();
+    let sources = scan::sources();
+    let crates = sources.iter().filter_map(|source| source.file.strip_prefix("src/")?.strip_suffix("/lib.rs"));
+    let folders: Vec<_> = crates.filter(|name| *name != WITH_CIRCLES).map(|name| format!("src/{name}/")).collect();
+    assert!(folders.len() > 15, "{folders:?}");
+    for folder in &folders {
         let files = sources.iter().filter_map(|source| Some((source.file.strip_prefix(folder)?, source)));
         let code: BTreeMap<_, _> = files.map(|(file, source)| (module(file), &*source.production)).collect();
-        assert!(code.len() > 50, "{folder}: {} files", code.len());
         report(&format!("{folder} has no import circles"), &circles(&code));
     }
 }
@@ -55,8 +57,7 @@ fn resolve(code: &BTreeMap<Module, &str>, user: &Module, path: &[String]) -> Mod
     let mut module = if path[0] == "crate" { Vec::new() } else { user.clone() };
     for part in path {
         match part.as_str() {
-            // All modules of the binary are below `cli`.
-            "crate" | "self" | "cli" => {}
+            "crate" | "self" => {}
             "super" => _ = module.pop(),
             name => {
                 module.push(name.to_owned());
@@ -124,5 +125,5 @@ fn circles_are_seen() {
         [("a.rs", ""), ("a/b.rs", "use crate::c::C;"), ("c.rs", "use crate::d::*;"), ("d.rs", "crate::a::f::<u8>()")];
     assert_eq!(circles_of(&folders).len(), 3);
     assert!(circles_of(&folders[..3]).is_empty());
-    assert_eq!(circles_of(&[("a.rs", "use crate::cli::b::B;"), ("b.rs", "use super::a::A;")]).len(), 2);
+    assert_eq!(circles_of(&[("a.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")]).len(), 2);
 }

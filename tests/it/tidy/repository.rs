@@ -109,11 +109,12 @@ fn scripts_are_strict_and_can_be_run() {
         if !text.starts_with("#!/usr/bin/env bash\n") {
             breaches.push(format!("{file}: does not begin with #!/usr/bin/env bash"));
         }
-        if !text.contains("\nset -euo pipefail\n") && !file.ends_with("lib.sh") {
+        let is_sourced = file.ends_with("lib.sh") || file.starts_with("run/lib/");
+        if !text.contains("\nset -euo pipefail\n") && !is_sourced {
             breaches.push(format!("{file}: is not strict: set -euo pipefail"));
         }
         let mode = std::fs::metadata(super::root().join(&file)).unwrap().permissions().mode();
-        if mode & 0o111 == 0 && !file.ends_with("lib.sh") {
+        if mode & 0o111 == 0 && !is_sourced {
             breaches.push(format!("{file}: is not executable"));
         }
         if text.contains(concat!("pk", "ill")) || text.contains(concat!("kill", "all")) {

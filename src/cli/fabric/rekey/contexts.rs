@@ -1,7 +1,7 @@
 //! Gives new keys to the saved client identities (*contexts*) on the controller's machine during `glocal fabric rekey`. Their keys
 //! were stored beside the fabric's, so they are replaced, too.
 
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};
 
 use crate::context_store::Store;

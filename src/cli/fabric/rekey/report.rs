@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use glocal_controller::issuer::{Lack, Straggler};
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
-use glocal_fabric::diff::{join, some};
 use glocal_fabric::inspect::date;
 use glocal_fabric::plan::TenantPlan;
 use glocal_fabric::rekey::{Phase, ROOT_KEY, Rekey};
+use glocal_fabric::words::{join, some};
 use serde_json::{Value, json};
 
 use super::contexts::Contexts;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use glocal_client::{Address, ConnectOptions};
 use glocal_enroll::{Chain, Controller, EnrollError, Renewal, api, renew_if_due, renew_if_needed};
-use glocal_fabric::diff::some;
+use glocal_fabric::words::some;
 use tokio::sync::Notify;
 
 use super::logins::Logins;

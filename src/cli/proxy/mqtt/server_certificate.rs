@@ -8,7 +8,7 @@ use glocal_core::access::identity::put_leaf_first;
 use glocal_core::access::pem;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_fabric::files::read_existing;
-use glocal_fabric::issue::read_certificates;
+use glocal_fabric::key_files::read_certificates;
 use glocal_node::trust::tls::proxy_server_config;
 use parking_lot::Mutex;
 use rustls_pki_types::PrivateKeyDer;

@@ -54,7 +54,7 @@ fn far_world() -> World {
     let mut world = World::with_metered_edges(&EDGES, &[EDGES[0].0]);
     world.edges.iter().flatten().filter(|edge| edge.key() == EdgeKey(0)).for_each(|edge| edge.set_metered(true));
     (0..EDGES.len()).for_each(|edge| world.up(edge));
-    world.nodes[0].close_session(7);
+    let _ = world.nodes[0].close_session(7);
     world.subscriber(2, "tenantA", "x");
     pass_seconds(&mut world, 120);
     world

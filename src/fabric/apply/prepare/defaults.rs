@@ -15,12 +15,12 @@ use glocal_files::SECRET;
 
 use super::Work;
 use super::signing::Known;
-use crate::apply::ApplyError;
-use crate::bundle::tenants_of;
-use crate::diff::some;
+use crate::error::ApplyError;
 use crate::files::{FileError, state_lines};
 use crate::node_config::SIGNING_CERTIFICATE;
 use crate::plan::Plan;
+use crate::plan::tenants_of;
+use crate::words::some;
 
 const DEFAULT_HOMES: &str = "bundle/default-homes";
 

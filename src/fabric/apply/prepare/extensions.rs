@@ -6,10 +6,10 @@ use glocal_core::access::bundle::{Bundle, Section};
 use super::Work;
 use super::leaves::is_ageing;
 use super::signing::Known;
-use crate::diff::some;
 use crate::inspect::date;
 use crate::own_ca;
 use crate::pki::BACKDATE_SECONDS;
+use crate::words::some;
 
 impl Work<'_> {
     /// Warns of the effects of the `next` bundle's extensions.

@@ -15,12 +15,13 @@ use glocal_files::PUBLIC;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::{Authority, Pair, Planned, Work};
-use crate::apply::{Action, ApplyError, Item, Renew, Write};
-use crate::diff::some;
+use crate::apply::{Action, Item, Renew, Write};
+use crate::error::ApplyError;
 use crate::files::FileError;
 use crate::inspect::date;
-use crate::issue::{find_certificates, read_certificates, start_of_validity};
+use crate::key_files::{find_certificates, read_certificates, start_of_validity};
 use crate::pki::{self, DAY_SECONDS, LeafKind, LeafRequest};
+use crate::words::some;
 
 /// Directories that are searched for certificates which the plan does not name.
 const SEARCHED: [&str; 3] = ["agents", "nodes", "revoked"];

@@ -10,7 +10,7 @@ use glocal_core::access::bundle::{Bundle, Section};
 use super::Work;
 use super::signing::Known;
 use crate::bundle::{Issuers, revocations_for};
-use crate::diff::some;
+use crate::words::some;
 
 impl Work<'_> {
     /// Names the revocations that end with the `next` bundle, and those that stay although the plan lacks them.

@@ -13,9 +13,9 @@ use glocal_files::SECRET;
 
 use super::Work;
 use super::signing::Known;
-use crate::apply::ApplyError;
 use crate::bundle::{Changed, Contents};
 use crate::diff::grant_text;
+use crate::error::ApplyError;
 use crate::plan::TenantPlan;
 use crate::removed::{FILE, Removed};
 

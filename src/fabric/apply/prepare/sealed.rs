@@ -16,12 +16,14 @@ use rcgen::PublicKeyData as _;
 use rustls_pki_types::CertificateDer;
 
 use super::Work;
-use crate::apply::{ApplyError, shown_certificate};
-use crate::bundle::{Contents, Issuers, tenants_of};
-use crate::diff::some;
+use crate::apply::shown_certificate;
+use crate::bundle::{Contents, Issuers};
+use crate::error::ApplyError;
 use crate::files::FileError;
 use crate::pki;
+use crate::plan::tenants_of;
 use crate::plan::{NodePlan, TenantPlan};
+use crate::words::some;
 
 const NOT_P256: &str = "has a key that is not of P-256, which a broker in sealed_at needs; give the broker a new key";
 

@@ -11,13 +11,15 @@ use glocal_files::{PUBLIC, SECRET};
 use glocal_pki::BundleKey;
 use glocal_wire::bundle::{Envelope, decode_head};
 
-use super::super::{Above, ApplyError};
+use super::super::Above;
 use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
 use crate::bundle::{self, BundleFileError, Contents, Issuers, Revocations, administered, may_lack_changes};
+use crate::error::ApplyError;
 use crate::files::{self, FileError};
 use crate::homes::Homes;
 use crate::inspect::date;
 use crate::pki::{self, BACKDATE_SECONDS};
+use crate::plan::sections_of;
 use crate::stores::Stores;
 
 /// Length of the salt for section nonces, in bytes.
@@ -370,7 +372,7 @@ impl Work<'_> {
         envelope: &Envelope,
         root: &Authority,
     ) -> Result<(), ApplyError> {
-        let narrowed = bundle::narrow(envelope, &bundle::sections_of(self.plan, node), Some(node.to_string()))?;
+        let narrowed = bundle::narrow(envelope, &sections_of(self.plan, node), Some(node.to_string()))?;
         let narrowed = narrowed.encode().map_err(BundleFileError::from)?;
         let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
         if let Some(bytes) = existing.as_ref().filter(|bytes| **bytes != narrowed) {

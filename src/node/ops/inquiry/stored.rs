@@ -50,7 +50,7 @@ impl Job<'_> {
         selection: Selection,
         by: String,
     ) -> Result<Ended, String> {
-        selection.check()?;
+        selection.check().map_err(|mistake| mistake.to_string())?;
         let section = tenant.section();
         if section.mqtt().is_none() || section.store_at(&self.context.shared.node).is_none() {
             return Ok(Ended { sessions: 0, messages: 0 });

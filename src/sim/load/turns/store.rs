@@ -28,8 +28,8 @@ use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
 
-use super::{Kind, Meter};
 use crate::filters::site::{Site, sites};
+use crate::meter::{Kind, Meter};
 use crate::oracle::Violation;
 
 mod input;

@@ -59,7 +59,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         if !operation.rights.is_administrator() {
-            let reason = "only an administrator of the tenant may migrate streams";
+            let reason = "only an administrator of the tenant may migrate or import streams";
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
         let request = || read_json::<Request>(&operation.payload);

@@ -236,8 +236,7 @@ impl Catalog {
         match self.stream_names.get(&hash) {
             Some(id) => Ok(*id),
             None if self.closed_names.contains_key(&hash) => {
-                let reason =
-                    "stream is offline: 'glocal migrate' has not finished it; run that again, or delete the stream";
+                let reason = "stream is offline: 'glocal migrate' or 'import' has not finished it; run that again, or delete the stream";
                 Err(ApiError::new(ErrorKind::StreamClosed, reason))
             }
             None => Err(ApiError::stream_not_found()),

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Helpers for the test and the benchmark of 'glocal forward'. Sourced after join-lib.sh, never run.
+# Helpers for the test and the benchmark of 'glocal forward'. Sourced after lib/join.sh, never run.
 #
 # Each fabric comes from its own 'init', on the host of its name, where the current context is that of its administrator. The forwards
 # run on the host GATE, which has a context for each fabric.

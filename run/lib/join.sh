@@ -6,7 +6,7 @@
 #   MESH_DIR/homes/HOST   the home of its user, with the contexts
 # The controller is always the host 'hq'.
 
-# If true, each host runs in the network namespace of its name (netns-lib.sh).
+# If true, each host runs in the network namespace of its name (lib/netns.sh).
 HOSTS_HAVE_NAMESPACES=false
 # Further variables for the commands of all hosts.
 HOST_VARIABLES=()

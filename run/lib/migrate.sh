@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Helpers for moves from a nats-server. Sourced after join-lib.sh, never run. end_hosts ends the processes that they start.
+# Helpers for moves from a nats-server. Sourced after lib/join.sh, never run. end_hosts ends the processes that they start.
 
 PYTHON=$REPO/tests/clients/python/.venv/bin/python
 

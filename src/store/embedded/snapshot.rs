@@ -11,18 +11,17 @@ use bytes::Bytes;
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows};
-use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable};
 
 use crate::StoreError;
-use crate::address::{self, ADDRESS_BYTES, Address, address, addresses, key_in, keys_in, space_of};
+use crate::address::{ADDRESS_BYTES, Address, address, addresses, key_in, keys_in};
 use crate::embedded::Embedded;
 use crate::heads::{Entry, Heads, TenantHead};
 use crate::memtables::Memtables;
 use crate::recent_heads::{self, RecentHeads};
 use crate::segment::{Pointer, Values};
 use crate::tree::{Leaf, Tree};
-
-pub(crate) const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("rows");
+use crate::tree::{ROWS, spaces};
 
 #[derive(Debug)]
 pub(crate) struct Tables {
@@ -312,20 +311,6 @@ pub(crate) const fn pass(range: &mut KeyRange, key: Key) {
     } else {
         range.start = key.next();
     }
-}
-
-/// Returns the spaces that have rows on sound pages.
-pub(crate) fn spaces(tree: &Tree) -> Result<Vec<u64>, redb::Error> {
-    let mut spaces = Vec::new();
-    let mut next = Some(1);
-    while let Some(from) = next {
-        let first_space = |leaf: Leaf| leaf.rows().map(|(address, _)| space_of(&address)).find(|space| *space >= from);
-        let mut leaves = tree.leaves(address(from, KeyRange::ALL.start)..address::ALL.end, false);
-        let Some(space) = leaves.find_map(|leaf| leaf.map(first_space).transpose()).transpose()? else { break };
-        spaces.push(space);
-        next = space.checked_add(1);
-    }
-    Ok(spaces)
 }
 
 pub(crate) fn damaged(part: &str) -> redb::Error {

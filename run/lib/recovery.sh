@@ -9,11 +9,11 @@
 #   press, pump   the clients acme/east/press and acme/west/pump
 # shellcheck disable=SC2317 # check and must call the functions
 # shellcheck source=run/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-# shellcheck source=run/netns-lib.sh
-source "$REPO/run/netns-lib.sh"
-# shellcheck source=run/join-lib.sh
-source "$REPO/run/join-lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=run/lib/netns.sh
+source "$REPO/run/lib/netns.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
 
 temporary_hosts recovery
 # shellcheck disable=SC2034 # the cases use it
@@ -30,7 +30,7 @@ add_host() {
     local network=10.83.$((${#ADDRESS_OF[@]} + 1))
     if [ ${#ADDRESS_OF[@]} -eq 0 ]; then
         need_netns
-        # shellcheck disable=SC2034 # join-lib.sh uses it
+        # shellcheck disable=SC2034 # lib/join.sh uses it
         HOSTS_HAVE_NAMESPACES=true
         netns_add net
         in_netns net sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'

@@ -1,0 +1,36 @@
+//! Finds out which certificate a broker shows, after a connection to it has failed.
+
+use crate::address::Address;
+use crate::dial::Foreign;
+use crate::error::ConnectError;
+use crate::options::ConnectOptions;
+use crate::sync::lock;
+use crate::tls::{Outcome, config};
+
+impl ConnectOptions {
+    /// Dials an address once more, to explain [`ServerError::Host`]. Returns the broker's certificate in DER if the fabric
+    /// has issued it, but for other hosts. The handshake ends before this client presents its own certificate.
+    pub async fn certificate_for_other_hosts(&self, address: &Address) -> Option<Vec<u8>> {
+        self.outcome_at(address).await?.for_other_hosts
+    }
+
+    /// Dials an address once more, to explain [`ServerError::Certificate`]. Returns the issuer if the server's certificate is not that
+    /// of any fabric's broker.
+    pub async fn foreign_certificate(&self, address: &Address) -> Option<Foreign> {
+        self.outcome_at(address).await?.foreign
+    }
+
+    async fn outcome_at(&self, address: &Address) -> Option<Outcome> {
+        let tls = config(self).ok()?;
+        let patience = self.timeouts.connect;
+        let deadline = tokio::time::Instant::now() + patience;
+        let dial = async {
+            let routes = crate::transport::routes(address, deadline, patience).await.ok()?;
+            let dial = |route| crate::transport::dial(address, route, &tls);
+            crate::race::race_targets(routes, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await
+        };
+        // The dial is expected to fail. Its result is what the verifier has noted.
+        let _ = tokio::time::timeout_at(deadline, dial).await;
+        Some(std::mem::take(&mut *lock(&tls.verifier.outcome)))
+    }
+}

@@ -1,0 +1,25 @@
+//! Small pieces of text for messages and generated files.
+
+use std::fmt::Display;
+
+/// Joins the texts of items with commas.
+#[must_use]
+pub fn join<T: Display>(items: impl Iterator<Item = T>) -> String {
+    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Joins the texts of the first items with commas, and counts the rest.
+pub fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
+    const NAMED: usize = 5;
+    let named = join(items.by_ref().take(NAMED));
+    match items.count() {
+        0 => named,
+        rest => format!("{named} and {rest} more"),
+    }
+}
+
+/// Formats a TOML string. Most values have a checked grammar; hosts may need escapes.
+#[must_use]
+pub fn quoted(text: &str) -> String {
+    toml::Value::String(text.to_owned()).to_string()
+}

@@ -1,0 +1,35 @@
+//! The headers that have a meaning for a message or its transfer, and so must not come after the body.
+
+use crate::failure::Failure;
+use hyper::HeaderMap;
+
+/// Headers that no route supports, each with the way to the same effect.
+pub(crate) const UNSUPPORTED: [(&str, &str); 6] = [
+    ("content-md5", "send 'Content-Digest: sha-256=:BASE64:'"),
+    ("idempotency-key", "POST /v1/publish/{subject} stores a message with the same 'Nats-Msg-Id' only once"),
+    ("kv-operation", "use DELETE, or send 'Glocal-Header: KV-Operation: DEL'"),
+    ("x-http-method-override", "use the method itself"),
+    ("x-http-method", "use the method itself"),
+    ("x-method-override", "use the method itself"),
+];
+
+/// Beginnings of the other names that would have a meaning in the head.
+const OF_HEAD: [&str; 4] = ["if-", "content-digest", "content-encoding", "content-range"];
+
+/// Refuses a field after the body that would have had a meaning before it.
+pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
+    let has_meaning = |name: &&str| {
+        is_of_message(name)
+            || OF_HEAD.iter().any(|start| name.starts_with(start))
+            || ["digest", "repr-digest"].contains(name)
+            || UNSUPPORTED.iter().any(|(unsupported, _)| unsupported == name)
+    };
+    match trailers.keys().map(|name| name.as_str()).find(has_meaning) {
+        Some(name) => Err(Failure::invalid(format!("'{name}' is not supported after the body; send it as a header"))),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn is_of_message(name: &str) -> bool {
+    name.starts_with("nats-") || name.starts_with("glocal-")
+}

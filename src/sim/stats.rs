@@ -1,0 +1,24 @@
+//! Counts of what has happened in one run.
+
+/// Statistics of one run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stats {
+    /// Messages published.
+    pub published: u64,
+    /// Messages received by clients.
+    pub received: u64,
+    /// Bytes that crossed bridges.
+    pub wire_bytes: u64,
+    /// Bridges that broke.
+    pub cuts: u64,
+    /// Brokers that crashed.
+    pub crashes: u64,
+    /// Silent edges and frozen brokers.
+    pub silences: u64,
+    /// Attacks by malicious peers.
+    pub lies: u64,
+    /// Deliveries that had to happen despite all faults, and did.
+    pub kept: u64,
+    /// Requests under a grant that got their answer.
+    pub answered: u64,
+}
