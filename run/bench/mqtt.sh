@@ -11,7 +11,8 @@ source "$HERE/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/bench/mqtt.sh [--part messages|singles|devices|sessions|absent]… [--stored] [--broker glocal|earlier|mosquitto|nats]… [--seconds N] [--rounds N] [--devices N]
+usage: run/bench/mqtt.sh [--part messages|singles|devices|sessions|absent]… [--stored] [--broker glocal|earlier|mosquitto|nats]…
+                         [--bursts] [--seconds N] [--rounds N] [--devices N]
 
 Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each measurement has a new broker.
 
@@ -24,6 +25,7 @@ Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each me
   --part absent     only with Glocal: the memory with a stored session of each absent device, and the time of a start with them
   --stored          Glocal stores its sessions. The last two parts need that, and run only if they are named
   --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for all parts but the last
+  --bursts          the part 'messages' only writes 50 at a time
   --seconds N       length of each measurement; 4
   --rounds N        measurements of processor time, of which the median counts; 3
   --devices N       number of devices; 10000
@@ -36,10 +38,11 @@ MESH_BIN names another binary than the one that this script builds. KEEP=1 keeps
 END
 }
 
-PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000 STORED=()
+PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000 STORED=() BATCHES=(50 1)
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
         --stored:*) STORED=('mqtt = { stored = true }') && shift && continue ;;
+        --bursts:*) BATCHES=(50) && shift && continue ;;
         --part:messages | --part:singles | --part:devices | --part:sessions | --part:absent) PARTS+=("$2") ;;
         --broker:glocal | --broker:earlier | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
         --seconds:[1-9]*) RUN_SECONDS=$2 ;;
@@ -175,7 +178,7 @@ figure() {
 part_messages() {
     local batch qos broker round load cpu own best
     printf '\n%-10s %4s %10s %16s %12s\n' broker QoS 'per write' 'µs per message' 'messages/s'
-    for batch in 50 1; do
+    for batch in "${BATCHES[@]}"; do
         for qos in 0 1; do
             load=(messages --qos "$qos" --batch "$batch") own='' best=''
             # The brokers take turns, so that a change of the machine's speed hits all.

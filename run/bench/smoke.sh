@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Counts the instructions of a message with callgrind, and compares them with run/bench/smoke.txt. A live message passes a load
 # without I/O (tests/bench/steps.rs), and its cost must not grow with tenants, subscriptions or sessions. A stored one passes a real
-# broker (tests/bench/stored.py). Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short.
+# broker (tests/bench/stored.py). So does a single one, for which misses of the caches, system calls and wake-ups count, too
+# (tests/bench/single.py). Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short.
 set -euo pipefail
 # A binary that is named is taken as it is.
 BUILD=true
@@ -17,7 +18,7 @@ usage: run/bench/smoke.sh [--large] [--write]
 
   --large   a million subscriptions instead of a hundred thousand; takes some minutes and a gigabyte of memory
   --write   writes what is measured to run/bench/smoke.txt: after a change that is worth it, or for another compiler. The bounds
-            are 5 % higher, and 10 % for stored messages, whose commits and cipher depend on the machine
+            are 5 % higher, and 10 % for real brokers, whose commits and cipher depend on the machine
 
 Needs valgrind and python3, which are installed by apt-get when this runs as root on Debian. STEPS_BIN and MESH_BIN name other
 builds than those that this script makes in target/release. 'tests/bench/stored.py --help' says how to get a profile.
@@ -78,6 +79,9 @@ for what in native nats native,far; do
     for bytes in 16 256 1024; do COSTS+=("$what,bytes=$bytes"); done
 done
 STORED=("publish,bytes="{100,4096}",subjects="{100,100000} "job,bytes=100")
+SINGLE=(nats "mqtt,qos="{0,1})
+SINGLE_COUNTS=()
+for case in "${SINGLE[@]}"; do SINGLE_COUNTS+=("single,$case,"{instructions,misses,calls}); done
 # What must not grow, in turns: name, the case, and what it is compared with. Names that were never seen before are matched
 # each; a thousand names are known, and a subscription makes all decisions on them anew.
 SESSIONS=messages=64000
@@ -119,6 +123,7 @@ LONG_PID=$!
 count "$STEPS_BIN" short "${SHORT_ONES[@]}" || { wait "$LONG_PID" || true; die 'the load failed'; }
 wait "$LONG_PID" || die 'the load failed'
 python3 "$REPO/tests/bench/stored.py" "$MESH_BIN" "$OUT" "${STORED[@]}" >"$OUT/stored.counts" || die 'the load of the broker failed'
+python3 "$REPO/tests/bench/single.py" "$MESH_BIN" "$OUT" "${SINGLE[@]}" >"$OUT/single.counts" || die 'the single messages have failed'
 
 # instructions CASE: prints the instructions that one message costs.
 instructions() {
@@ -137,13 +142,14 @@ print_bounds() {
 
 if $WRITE; then
     {
-        echo '# Instructions a message costs, and the most it may: written by run/bench/smoke.sh --write.'
+        echo '# Instructions that a message costs, or what its line says, and the most it may: written by run/bench/smoke.sh --write.'
         print_bounds 1.05 "${COSTS[@]}"
-        print_bounds 1.1 "${STORED[@]}"
+        print_bounds 1.1 "${STORED[@]}" "${SINGLE_COUNTS[@]}"
     } >"$TABLE"
 fi
 {
-    for case in "${COSTS[@]}" "${STORED[@]}"; do
+    for case in "${SINGLE[@]}"; do say "a single message, $case: $(instructions "single,$case,wakes") wake-ups"; done
+    for case in "${COSTS[@]}" "${STORED[@]}" "${SINGLE_COUNTS[@]}"; do
         bound=$(awk -v case="$case" '$1 == case { print $3 }' "$TABLE")
         [ -n "$bound" ] || die "'$TABLE' has no bound of '$case'" 'run/bench/smoke.sh --write'
         measured=$(instructions "$case")

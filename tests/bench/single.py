@@ -2,6 +2,7 @@
 
 A case is `nats`, `mqtt,qos=0` or `mqtt,qos=1`. Twenty devices send 100 bytes in turns to one subscriber, and the broker sleeps between two
 messages. Instructions, misses of the first-level caches and system calls come from callgrind, and wake-ups from a run without it.
+Under callgrind, each reading of the clock is a system call, too.
 """
 
 import argparse

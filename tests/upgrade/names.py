@@ -7,6 +7,7 @@ Fields and metrics come from a running fabric with the sample plan of RELEASE. `
 """
 
 import re
+import subprocess
 import sys
 import tempfile
 import tomllib
@@ -279,6 +280,16 @@ def is_kept(name, today):
     return name in today
 
 
+def is_accepted(binary, name):
+    """Returns true for a command or flag that the help hides, but that the program still takes."""
+    kind, program, *words = name.split()
+    if kind not in ("command", "flag") or program != "glocal":
+        return False
+    # A flag may need a value. A wrong word before --help is an error.
+    attempts = ([*words, *value, "--help"] for value in ([], ["1"]))
+    return any(subprocess.run([binary, *one], capture_output=True, check=False).returncode == 0 for one in attempts)
+
+
 def check(binary, with_slow):
     today = collect(binary, REPO, releases()[-1], with_slow)
     missing = []
@@ -287,7 +298,7 @@ def check(binary, with_slow):
         expected = [name for name in saved if with_slow or not name.startswith(("json bench", "json demo"))]
         # Only a demo that fails has this field, and the demo of this check must pass.
         expected = [name for name in expected if name != "json demo $.failed[]: text"]
-        lost = [name for name in expected if not is_kept(name, today)]
+        lost = [name for name in expected if not is_kept(name, today) and not is_accepted(binary, name)]
         print(f"{release}: {len(expected) - len(lost)} of {len(expected)} names are kept")
         missing += [f"missing from {release}: {name}" for name in lost]
     if missing:
