@@ -22,10 +22,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use glocal_core::access::bundle::TenantIdForm;
+use glocal_core::delivery::replies::Address;
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
-use glocal_core::mqtt::stored::{Attachment, Event};
+use glocal_core::mqtt::stored::{Attachment, Enqueued, Event};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::policy::Policy;
 use glocal_core::tenant::{Tenant, Tenants};
@@ -140,6 +141,11 @@ impl Shared {
     /// Passes an event of a session store to its MQTT session.
     pub fn tell_device(&self, attachment: Attachment, event: Event) {
         self.devices.tell(attachment, event);
+    }
+
+    /// Tells a session of any protocol that the session store has committed its publish.
+    pub fn tell_publisher(&self, to: &Address, queued: Enqueued) {
+        self.devices.tell_queued(home_queues::token(to.token, self.incarnation()), &to.inbox, queued);
     }
 
     /// Returns the current incarnation of this node.

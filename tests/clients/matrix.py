@@ -12,6 +12,7 @@ come, sent the same way after the own tenant's subscribers had everything; then 
 import argparse
 import collections
 import concurrent.futures
+import contextlib
 import json
 import os
 import pathlib
@@ -22,6 +23,8 @@ import sys
 import threading
 import time
 import tomllib
+
+from support.polling import Late, wait_for
 
 HERE = pathlib.Path(__file__).resolve().parent
 KINDS = ["native", "nats-py", "nats.js", "async-nats"]
@@ -112,11 +115,10 @@ class Process:
 
     def native_ready(self, deadline):
         """Whether the command line client says that the broker has confirmed."""
-        while "subscribed" not in self.errors:
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                return False
-            time.sleep(0.01)
-        return True
+        with contextlib.suppress(Late):
+            wait_for("the client subscribes or ends", lambda: "subscribed" in self.errors or self.process.poll() is not None,
+                     deadline - time.monotonic())
+        return "subscribed" in self.errors
 
     def library_ready(self, deadline):
         line = self.line(deadline)

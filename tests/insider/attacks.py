@@ -5,6 +5,7 @@ The hostile sessions are those of tenantB. An attack that has a result of its ow
 """
 
 import argparse
+import contextlib
 import inspect
 import itertools
 import os
@@ -23,6 +24,7 @@ from device_attacks import m1, m2, m3, m4, m5
 
 from stream_requests import CREATE, INBOX, PULL, ask, create_stream, request
 from support.directory import connect, process, settings
+from support.polling import Late, wait_for
 from support.raw_nats import Connection
 
 A, B, HOME = "region-a-broker-a", "region-b-broker-b", "global-broker-g"
@@ -329,8 +331,8 @@ def s1(seconds=3.0, sessions=2):
         honest.send(b"PUB watched 0\r\n\r\n")
         sent += 1
         time.sleep(0.005)
-    while sum(seen) < sent and time.monotonic() < until + 2:
-        time.sleep(0.01)
+    with contextlib.suppress(Late):
+        wait_for("the superuser has all messages", lambda: sum(seen) >= sent, until + 2 - time.monotonic())
     print(f"the superuser saw {sum(seen)} of {sent} messages")
     if sum(seen) < sent:
         sys.exit("the flood hides messages of another tenant")

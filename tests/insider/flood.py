@@ -6,6 +6,7 @@ did not connect, if the broker took none of its data, or if a session of the sam
 """
 
 import argparse
+import math
 import os
 import pathlib
 import resource
@@ -16,6 +17,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from stream_requests import INBOX, request
+from support.polling import wait_for
 from support.raw_nats import Connection
 
 # Refused sessions after which a flood keeps what it has.
@@ -102,9 +104,12 @@ class Flood:
 
     def start(self) -> None:
         print("connected", flush=True)
-        while not self.options.after.exists():
+
+        def may_start() -> bool:
             self.keep_alive()
-            time.sleep(0.05)
+            return self.options.after.exists()
+
+        wait_for("the script starts the flood", may_start, math.inf)
         self.until = time.monotonic() + self.options.seconds
 
     def keep_alive(self) -> None:
@@ -192,8 +197,7 @@ def main(floods: Sequence[Callable[[Flood], None]]) -> None:
     time.sleep(max(0, flood.until - time.monotonic()))
     flood.check_witness()
     print("full", flush=True)
-    while options.after.exists():
-        time.sleep(0.05)
+    wait_for("the script ends the flood", lambda: not options.after.exists(), math.inf)
     refused = "; ".join(f"{count} times no {what}: {why}" for what, (count, why) in flood.refused.items())
     print(f"{len(flood.sockets)} connections, {flood.sent >> 20} MiB sent; {refused or 'nothing refused'}", flush=True)
     for goodbye in flood.goodbyes:

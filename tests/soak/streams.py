@@ -24,6 +24,7 @@ import time
 import tomllib
 
 from links import PATIENCE_S, UNAVAILABLE, Http, Nats
+from support.polling import until
 
 RATE = 70
 WORKERS = 3
@@ -240,10 +241,12 @@ class Tenant:
     async def drain(self):
         """Lets the workers empty both queues at full speed, and then stops them."""
         self.job_s = 0
-        async with asyncio.timeout(PATIENCE_S):
-            for stream in "jobs", "dead":
-                while (await self.api(f"STREAM.INFO.{stream}"))["state"]["messages"]:
-                    await asyncio.sleep(0.2)
+
+        async def are_empty():
+            states = [(await self.api(f"STREAM.INFO.{stream}"))["state"] for stream in ("jobs", "dead")]
+            return not any(state["messages"] for state in states)
+
+        await until("both queues are empty", are_empty, PATIENCE_S)
         self.working = False
 
     async def work_off(self):

@@ -3,8 +3,11 @@
 import asyncio
 import collections
 import contextlib
+import math
 import socket
 from collections.abc import Callable
+
+from support.polling import until
 
 # A router drops a datagram that would wait longer than this.
 QUEUE_SECONDS = 1
@@ -146,8 +149,7 @@ class Wire(Link):
 
         with contextlib.suppress(OSError):
             while data := await reader.read(SEGMENT_BYTES):
-                while self.is_cut and not writer.is_closing():
-                    await asyncio.sleep(0.05)
+                await until("the cut ends", lambda: not self.is_cut or writer.is_closing(), math.inf)
                 way.send(len(data), lambda data=data: write(data))
                 await asyncio.sleep(way.backlog_seconds())
         way.send(0, writer.close)

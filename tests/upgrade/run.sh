@@ -7,6 +7,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=run/lib.sh
 source run/lib.sh
 
+usage() { say 'usage: tests/upgrade/run.sh [--prepare]    --prepare only builds the releases and tools'; }
+
+case $* in
+    '' | --prepare) ;;
+    -h | --help) usage && exit 0 ;;
+    *) usage >&2 && exit 2 ;;
+esac
+
 CACHE=$TARGET_DIR/upgrade
 SEMVER_CHECKS_VERSION=0.51.0
 mapfile -t RELEASES <tests/samples/releases.txt

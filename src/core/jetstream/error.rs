@@ -5,7 +5,7 @@
 use crate::limits::{ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX, PUBLISH_ACKS_MAX, STREAM_REQUEST_BYTES_MAX};
 
 /// Error in an answer of the home.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{description} ({err_code})")]
 pub struct ApiError {
     /// Class of the error, as an HTTP status.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::message::Message;
 pub use super::message::Takers;
 use crate::count::Drop as DropReason;
+use crate::jetstream::ApiError;
 use crate::name::{Class, RawFilter};
 use crate::time::Time;
 
@@ -18,9 +19,6 @@ pub const REFUSABLE_SUBJECT: &str = "$JS.API.GLOCAL.MQTT.SESSION";
 
 /// Subject of the other requests. They wait for a slow store, and are repeated after a failed commit.
 pub const PATIENT_SUBJECT: &str = "$JS.MQTT.SESSION";
-
-/// Answer to a publish that is in all its queues. It has the form of a stream's confirmation.
-pub const QUEUED: &[u8] = br#"{"seq":1}"#;
 
 /// Number of packet ids for the entries of a queue. The higher ids are for messages that are not stored.
 pub const STORED_PACKET_IDS: u16 = 32_767;
@@ -185,6 +183,13 @@ pub struct Publish {
     pub follows_since: Option<Time>,
 }
 
+/// Answer to a publish that is in all its queues.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Enqueued {
+    /// Reason why the message is not retained, although it asks for that.
+    pub unretained: Option<Box<ApiError>>,
+}
+
 /// Contents of [`Request::End`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
@@ -226,7 +231,8 @@ pub enum Request {
     End(Arc<End>),
     /// Deletes the void or unwanted will of a session and a connection.
     EndWill(Arc<str>, u32),
-    /// Queues a message for its receivers, and retains it if it asks for that. The answer goes to the reply subject.
+    /// Queues a message for its receivers, and retains it if it asks for that. The answer is [`Enqueued`]. A refusal goes to
+    /// the reply subject, as that of any other request does.
     Publish(Publish),
     /// The same for the will of the connection with this number, whose stored will ends in the same commit. The store never refuses
     /// it: without room, it answers at once and queues the will later. A retained will without receivers here has reached all connected

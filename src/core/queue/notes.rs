@@ -9,7 +9,7 @@ use crate::limits::{
     MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, SESSION_NOTES_BYTES_MAX,
 };
 use crate::mesh::routes::BrokerIndex;
-use crate::mqtt::stored::Event;
+use crate::mqtt::stored::{Enqueued, Event};
 
 /// Event for the machine of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,13 @@ pub enum Note {
         key: Box<str>,
         /// Payload. It is empty if no stream stores the message.
         payload: Bytes,
+    },
+    /// The session store has committed a publish.
+    Queued {
+        /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
+        key: Box<str>,
+        /// Result.
+        queued: Enqueued,
     },
     /// A store has answered, and the notes had no room for its large payload.
     Discarded {
@@ -71,7 +78,7 @@ impl Notes {
             note => note,
         };
         let payload_bytes = match &note {
-            Note::Discarded { key, .. } => key.len(),
+            Note::Discarded { key, .. } | Note::Queued { key, .. } => key.len(),
             Note::Answer { key, payload } => key.len() + payload.len(),
             Note::Takeover { payload, .. } => payload.len(),
             _ => 0,

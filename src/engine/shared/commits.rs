@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
-use glocal_core::mqtt::stored::QUEUED;
 use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Denied};
 use parking_lot::Mutex;
@@ -39,6 +38,15 @@ struct Publish {
     brief_for: Option<TenantKey>,
 }
 
+/// What the store has done with a publish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Queued,
+    /// Its sessions were just switched off, so there is nothing to wait for.
+    NoStore,
+    Refused,
+}
+
 impl Commits {
     /// Adds a publish, and returns its ticket. Forgets those whose store has ended without an answer.
     pub(crate) fn add(&self, waiting: Waiting, brief_for: Option<TenantKey>, now: Time) -> u64 {
@@ -60,20 +68,19 @@ impl Commits {
     }
 
     /// Passes the store's answer to the publisher. A client chooses its reply subjects, so only its own tickets count.
-    pub(crate) fn answer(&self, session: u64, ticket: u64, payload: &[u8]) {
+    pub(crate) fn answer(&self, session: u64, ticket: u64, outcome: Outcome) {
         let mut table = self.0.lock();
         let is_own = table.waiting.get(&ticket).is_some_and(|publish| publish.waiting.session.id() == session);
         let Some(publish) = is_own.then(|| table.waiting.remove(&ticket)).flatten() else { return };
         drop(table);
         let waiting = &publish.waiting;
 
-        // A store whose sessions were just switched off answers with nothing.
-        if payload != QUEUED && !payload.is_empty() {
+        if outcome == Outcome::Refused {
             return encoder::answer(&waiting.session, &refusal(waiting.number).into());
         }
         if let Some(targets) = waiting.finish(0) {
             encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
-        } else if publish.brief_for.is_some() && payload == QUEUED {
+        } else if publish.brief_for.is_some() && outcome == Outcome::Queued {
             self.0.lock().committed.insert(ticket, publish);
         }
     }

@@ -11,7 +11,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::MQTT_RETAIN_AGAIN_MS;
 use glocal_core::mqtt::ANSWER_PREFIX;
-use glocal_core::mqtt::stored::{Attachment, Event};
+use glocal_core::mqtt::stored::{Attachment, Enqueued, Event};
 use glocal_core::name::TenantId;
 use glocal_core::queue::notes::Note;
 use glocal_core::queue::session::SessionHandle;
@@ -21,7 +21,7 @@ use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::commits::Commits;
+use super::commits::{Commits, Outcome};
 use crate::message::asked::Asked;
 
 /// Tenant, agent and client id of a session.
@@ -138,7 +138,8 @@ impl Devices {
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
         if let Some(Asked::Ticket(ticket)) = Asked::parse(key) {
-            self.commits.answer(session, ticket, payload);
+            let outcome = if payload.is_empty() { Outcome::NoStore } else { Outcome::Refused };
+            self.commits.answer(session, ticket, outcome);
             return true;
         }
         let session = self.table.lock().sessions.get(&session).cloned();
@@ -146,6 +147,18 @@ impl Devices {
             session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
         }
         true
+    }
+
+    /// Passes the commit of a publish to its session, unless that has ended.
+    pub(crate) fn tell_queued(&self, session: u64, inbox: &str, queued: Enqueued) {
+        let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return };
+        if let Some(Asked::Ticket(ticket)) = Asked::parse(key) {
+            return self.commits.answer(session, ticket, Outcome::Queued);
+        }
+        let session = self.table.lock().sessions.get(&session).cloned();
+        if let Some(session) = session {
+            session.note(Note::Queued { key: key.into(), queued });
+        }
     }
 
     /// Passes an event of a session store to its session, unless that has ended.

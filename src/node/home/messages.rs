@@ -130,6 +130,12 @@ impl Task {
                 _ => {}
             }
         }
+        // These follow the deliveries, or a publisher's next live message could overtake its queued one.
+        for answer in answers.extract_if(.., |answer| matches!(answer.target, Target::Publisher(..))) {
+            if let Target::Publisher(to, queued) = answer.target {
+                self.context.shared.tell_publisher(&to, queued);
+            }
+        }
         self.apply_interests(tenant);
         let Some(served) = self.served.get_mut(&tenant) else {
             return self.send_unserved(tenant, answers.into_iter().filter_map(response));

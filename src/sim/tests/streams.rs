@@ -296,7 +296,7 @@ impl World {
             Action::Send(tenant, answers) => {
                 for answer in answers {
                     match &answer.target {
-                        Target::Requester { to, .. } => {
+                        Target::Requester { to, .. } | Target::Publisher(to, _) => {
                             self.received.push(Received {
                                 tenant,
                                 token: to.token,

@@ -9,7 +9,7 @@ use glocal_core::access::bundle::Extent;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, LISTEN_SUBJECT, PULL_PREFIX};
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::{Notice, Request};
+use glocal_core::mqtt::stored::{Enqueued, Notice, Request};
 use glocal_core::name::{RawFilter, RawName, SiteName};
 use glocal_core::site::COPY_PREFIX;
 use glocal_core::time::UnixTime;
@@ -231,6 +231,8 @@ pub enum Target {
         /// Subject that the client sees instead of its inbox.
         shown: Option<Arc<str>>,
     },
+    /// The session at this broker whose publish the session store has queued.
+    Publisher(Address, Enqueued),
     /// All subscribers of a subject.
     Subject(String),
     /// All subscribers of the subject under which a stream republishes a message.

@@ -422,7 +422,7 @@ pub(crate) fn is_event(answer: &Answer) -> bool {
     match &answer.target {
         Target::Subject(subject) => subject.split('.').nth(4).is_some_and(|token| tokens.contains(&token)),
         Target::Republished(_) | Target::Log(_) => true,
-        Target::Requester { .. } | Target::Store { .. } | Target::Broker(_) => false,
+        Target::Requester { .. } | Target::Publisher(..) | Target::Store { .. } | Target::Broker(_) => false,
     }
 }
 

@@ -11,6 +11,7 @@ import ssl
 import sys
 
 import nats
+from support.polling import until
 
 TIMEOUT = 5 if os.environ.get("CHECK_BOUNDS") != "0" else 60
 
@@ -30,10 +31,13 @@ async def follow(watcher, seen):
 
 async def change_through_mirror(objects):
     """Stores, replaces and deletes an object. The mirror shows each change a moment later."""
+
+    async def has_size(size):
+        return size in [info.size for info in await objects.list() if info.name == "python"]
+
     for size in (300_000, 200_000):
         await objects.put("python", b"x" * size)
-        while size not in [info.size for info in await objects.list() if info.name == "python"]:
-            await asyncio.sleep(0.05)
+        await until("the mirror has the object", lambda size=size: has_size(size))
     await objects.delete("python")
 
 

@@ -10,6 +10,7 @@ from harness import SLACK
 from nats.js import JetStreamContext
 from nats.js.api import ObjectMeta, ObjectMetaOptions
 from nats.js.kv import KeyValue
+from support.polling import until
 
 WAIT_S = 6 * SLACK
 IS_LONG = os.environ.get("ALL_CLIENTS") != "0"
@@ -25,8 +26,7 @@ async def info_after_deliveries(subscription, ask=JetStreamContext.PushSubscript
     """
     info = await ask(subscription)
     if subscription._conn._server_info["server_name"] == "reference":
-        while subscription.delivered < info.delivered.consumer_seq:
-            await asyncio.sleep(0.005)
+        await until("the deliveries have arrived", lambda: subscription.delivered >= info.delivered.consumer_seq)
     return info
 
 

@@ -1,12 +1,14 @@
 """Scenarios about connections: what a server says of itself, who gets in, what may be done, and how connections end."""
 
 import asyncio
+import contextlib
 import re
 import time
 
 import nats.errors
 
 from harness import ANSWER_S, SLACK, name_of
+from support.polling import Late, until
 
 
 async def info(s):
@@ -170,17 +172,19 @@ async def close(s):
     except nats.errors.Error as error:
         s.expect("publish afterwards", name_of(error), "ConnectionClosedError")
 
-    async def gone():
+    answers = []
+
+    async def are_gone():
         try:
             await other.request(s.subject("c"), b"", timeout=0.5)
+            answers.append(None)
         except nats.errors.Error as error:
-            return name_of(error)
-        return None
+            answers.append(name_of(error))
+        return answers[-1] == "NoRespondersError"
 
-    deadline = time.monotonic() + ANSWER_S
-    while (answered := await gone()) != "NoRespondersError" and time.monotonic() < deadline:
-        await asyncio.sleep(0.02)
-    s.expect("its subscriptions are gone", answered, "NoRespondersError")
+    with contextlib.suppress(Late):
+        await until("its subscriptions are gone", are_gone, ANSWER_S)
+    s.expect("its subscriptions are gone", answers[-1], "NoRespondersError")
 
 
 async def inbox_prefix(s):

@@ -1,22 +1,26 @@
 """Sources and mirrors within one store, with nats-py. at_site.py and the differential test cover those between stores."""
 
-import asyncio
-
 from harness import SLACK
 from nats.js.api import RetentionPolicy, StreamSource, SubjectTransform
 from nats.js.errors import APIError
+from support.polling import until
 
 WAIT_S = 6 * SLACK
 
 
 async def caught_up(js, name, last_seq):
-    """Returns the information about a copy once it has this sequence and no lag. The scenario's time limit ends the wait."""
-    while True:
+    """Returns the information about a copy once it has this sequence and no lag."""
+
+    async def current():
         info = await js.stream_info(name)
         entries = info.sources or [info.mirror]
-        if info.state.last_seq >= last_seq and not any(entry.lag for entry in entries):
-            return info
-        await asyncio.sleep(0.02)
+        return info.state.last_seq >= last_seq and not any(entry.lag for entry in entries) and info
+
+    return await until(f"{name} has caught up", current)
+
+
+async def is_empty(js, name):
+    return not (await js.stream_info(name)).state.messages
 
 
 async def publish(s, js, *subjects):
@@ -49,8 +53,7 @@ async def sources(s):
     await publish(s, js, "log.b", "log.a")
     info = await caught_up(js, collector, 3)
     s.expect("origins", sorted(entry.name.removeprefix(s.prefix) for entry in info.sources), ["log", "queue"])
-    while (await js.stream_info(queue)).state.messages:
-        await asyncio.sleep(0.02)
+    await until("the queue is empty", lambda: is_empty(js, queue))
 
     reader = await js.pull_subscribe(s.subject(">"), "reader", stream=collector)
     messages = [(await reader.fetch(1, WAIT_S))[0] for _ in range(3)]

@@ -24,6 +24,7 @@ import contextlib
 import hashlib
 import json
 import logging
+import math
 import os
 import random
 import ssl
@@ -251,8 +252,7 @@ async def idle(account: Account, flag: str) -> None:
     await account.client.publish("$JS.API.CONSUMER.MSG.NEXT.UNUSED.idle", b"1", reply=inbox.subject)
     await account.client.flush()
     Path(flag).touch()
-    while Path(flag).exists():
-        await asyncio.sleep(0.1)
+    await until("the script removes the flag", lambda: not Path(flag).exists(), math.inf)
     await account.js.delete_consumer("UNUSED", "idle")
 
 
@@ -432,8 +432,8 @@ async def gate(port: str, to: str, bytes_max: str, hold: str) -> None:
         with contextlib.suppress(OSError), contextlib.closing(writer):
             while data := await reader.read(16384):
                 left -= len(data)
-                while left < 0 and Path(hold).exists():
-                    await asyncio.sleep(0.05)
+                if left < 0:
+                    await until("the script opens the gate", lambda: not Path(hold).exists(), math.inf)
                 writer.write(data)
                 await writer.drain()
 

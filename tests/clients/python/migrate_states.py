@@ -14,6 +14,8 @@ import asyncio
 import json
 import sys
 
+from support.polling import until
+
 from migrate import RANDOM, TIMEOUT_S, Account, connect, digest, log
 
 MEBIBYTE = 1024 * 1024
@@ -63,9 +65,11 @@ async def fill_consumers(account: Account) -> None:
     await account.add_worker("DEAD", "worker", max_deliver=1, ack_wait=10**8)
     await account.put("dead.x")
     await account.pull("DEAD.worker", 1)
-    async with asyncio.timeout(TIMEOUT_S):
-        while (await account.api("CONSUMER.INFO.DEAD.worker"))["num_ack_pending"]:
-            await asyncio.sleep(0.1)
+
+    async def is_given_up() -> bool:
+        return not (await account.api("CONSUMER.INFO.DEAD.worker"))["num_ack_pending"]
+
+    await until("the consumer gives up its message", is_given_up, TIMEOUT_S)
 
 
 async def fill_mirrored(account: Account) -> None:
@@ -74,9 +78,11 @@ async def fill_mirrored(account: Account) -> None:
     await account.api("STREAM.CREATE.COPY", name="COPY", mirror={"name": "QUEUE"})
     for _ in range(5):
         await account.put("queue.x")
-    async with asyncio.timeout(TIMEOUT_S):
-        while (await account.state("COPY"))["messages"] < 5:
-            await asyncio.sleep(0.1)
+
+    async def is_copied() -> bool:
+        return (await account.state("COPY"))["messages"] >= 5
+
+    await until("the mirror has all messages", is_copied, TIMEOUT_S)
 
 
 async def events(account: Account, stream: str, config: str) -> None:

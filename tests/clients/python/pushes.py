@@ -4,6 +4,7 @@ import asyncio
 
 from buckets import WAIT_S, jetstream, outcome
 from nats.js.api import ConsumerConfig
+from support.polling import until
 
 
 async def make_stream(s, js, payloads):
@@ -12,9 +13,11 @@ async def make_stream(s, js, payloads):
 
 
 async def await_consumer(js, s, is_ready):
-    while not is_ready(info := await js.consumer_info(s.prefix, "push")):
-        await asyncio.sleep(0.05)
-    return info
+    async def ready():
+        info = await js.consumer_info(s.prefix, "push")
+        return is_ready(info) and info
+
+    return await until("the consumer has its state", ready)
 
 
 async def exclusive_listener(s):

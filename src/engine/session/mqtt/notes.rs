@@ -5,13 +5,14 @@ use bytes::Bytes;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::WORK_OPERATION;
+use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::queue::notes::Note;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Version};
 
 use super::end::{MqttEnd, Refusal};
 use super::state::{Phase, State};
-use super::verdict::Verdict;
+use super::verdict::{Verdict, unretained};
 use crate::message::asked::{Asked, WILL_NUMBER};
 use crate::session::client::Effects;
 use crate::shared::devices::Claim;
@@ -60,18 +61,23 @@ impl State {
                     Some(Asked::Commit(number)) => self.on_commit(number, &payload),
                     Some(Asked::Retain(number)) => self.on_retained(number, &payload, now),
                     Some(Asked::Page(number)) => self.on_page(number, &payload, now),
-                    Some(Asked::Queued(number)) => self.on_queued(number, &payload),
-                    Some(Asked::Ordered(number)) => {
-                        self.store.via_store.note_answer();
-                        self.on_queued(number, &payload);
+                    Some(asked @ (Asked::Queued(_) | Asked::Ordered(_))) => {
+                        let outcome =
+                            Verdict::refusal_of_sessions(&payload).map_or_else(|| Ok(Enqueued::default()), Err);
+                        self.on_queued(asked, outcome);
                     }
                     Some(Asked::Open(attempt)) => {
-                        if let (Verdict::Refused(_, refusal), _) = Verdict::of_sessions(&payload) {
+                        if let Some(refusal) = Verdict::refusal_of_sessions(&payload) {
                             self.on_open_refused(attempt, &refusal, now, effects);
                         }
                     }
                     Some(Asked::Ticket(_)) | None => {}
                 },
+                Note::Queued { key, queued } => {
+                    if let Some(asked) = Asked::parse(&key) {
+                        self.on_queued(asked, Ok(queued));
+                    }
+                }
                 Note::Discarded { key, bytes } => {
                     if let Some(Asked::Page(number)) = Asked::parse(&key) {
                         self.reading.on_discarded(number, bytes, now);
@@ -105,14 +111,19 @@ impl State {
         }
     }
 
-    fn on_queued(&mut self, number: u64, payload: &[u8]) {
-        match Verdict::of_sessions(payload) {
-            (Verdict::Committed | Verdict::NoStream, _) => self.answers.on_queued(number),
-            (Verdict::Refused(_, refusal), true) => {
+    fn on_queued(&mut self, asked: Asked, outcome: Result<Enqueued, Refusal>) {
+        let (Asked::Queued(number) | Asked::Ordered(number)) = asked else { return };
+        if asked == Asked::Ordered(number) {
+            self.store.via_store.note_answer();
+        }
+        match outcome {
+            Ok(queued) => {
                 self.answers.on_queued(number);
-                self.refuse_retaining(number, refusal);
+                if let Some(error) = queued.unretained {
+                    self.refuse_retaining(number, unretained(&error));
+                }
             }
-            (Verdict::Refused(_, refusal), false) => {
+            Err(refusal) => {
                 self.count_not_retained(usize::from(number == 0));
                 self.answers.refuse_queuing(number, refusal);
             }

@@ -1,13 +1,16 @@
 //! Parses a message store's JSON response to an MQTT publish, or to a request about retained messages. The result is a commit, a missing
 //! stream, or a refusal.
 
-use glocal_core::jetstream::ErrorKind;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::TEXT_BYTES_MAX;
 use glocal_wire::control::clip;
 use glocal_wire::mqtt::Code;
 use serde::Deserialize;
 
 use super::end::Refusal;
+
+const STREAM_REFUSES: &str = "the stream has refused the message";
+const SESSIONS_REFUSE: &str = "the store of sessions refuses";
 
 #[derive(Debug)]
 pub(super) enum Verdict {
@@ -32,20 +35,20 @@ struct Error {
 }
 
 impl Verdict {
-    /// Reads an answer of the session store. The flag is true if the message is queued although it is not retained.
-    pub(super) fn of_sessions(payload: &[u8]) -> (Self, bool) {
-        let mut verdict = Self::read(payload);
-        let Self::Refused(_, refusal) = &mut verdict else { return (verdict, false) };
-        let answer = serde_json::from_slice::<Answer>(payload).ok();
-        let is_queued = answer.as_ref().is_some_and(|answer| answer.seq.is_some());
-        if let Some(error) = answer.and_then(|answer| answer.error) {
-            refusal.text =
-                format!("the store of sessions refuses: {}", clip(error.description.as_bytes(), TEXT_BYTES_MAX));
-        }
-        (verdict, is_queued)
+    /// Reads an answer of a stream.
+    pub(super) fn read(payload: &[u8]) -> Self {
+        Self::read_with(payload, STREAM_REFUSES)
     }
 
-    pub(super) fn read(payload: &[u8]) -> Self {
+    /// Reads an answer of the session store that is no commit. Returns `None` if the broker has no such store any more.
+    pub(super) fn refusal_of_sessions(payload: &[u8]) -> Option<Refusal> {
+        match Self::read_with(payload, SESSIONS_REFUSE) {
+            Self::Refused(_, refusal) => Some(refusal),
+            Self::Committed | Self::NoStream => None,
+        }
+    }
+
+    fn read_with(payload: &[u8], introduction: &str) -> Self {
         if payload.is_empty() {
             return Self::NoStream;
         }
@@ -54,18 +57,26 @@ impl Verdict {
             Ok(Answer { error: Some(error), .. }) => (ErrorKind::of(error.code, error.err_code), error.description),
             _ => (None, "its answer cannot be read".to_owned()),
         };
-        let code = match kind {
-            Some(ErrorKind::NotPermitted) => Code::NotAuthorized,
-            Some(ErrorKind::ResourceLimits | ErrorKind::StreamFull | ErrorKind::MessageTooLarge) => Code::QuotaExceeded,
-            Some(ErrorKind::NoStorage | ErrorKind::NoMemory | ErrorKind::TooManyStreams) => Code::QuotaExceeded,
-            _ => Code::Unspecified,
-        };
-        let text = format!("the stream has refused the message: {}", clip(description.as_bytes(), TEXT_BYTES_MAX));
-        Self::Refused(kind, Refusal { code, text })
+        Self::Refused(kind, refusal(kind, introduction, &description))
     }
 
     /// Returns true if a home has not understood a request about retained messages, as one of an earlier release does.
     pub(super) const fn is_of_old_home(&self) -> bool {
         matches!(self, Self::Refused(Some(ErrorKind::BadRequest | ErrorKind::InvalidJson), _))
     }
+}
+
+/// Returns the reason why the session store has queued a message without retaining it.
+pub(super) fn unretained(error: &ApiError) -> Refusal {
+    refusal(ErrorKind::of(error.code, error.err_code), SESSIONS_REFUSE, &error.description)
+}
+
+fn refusal(kind: Option<ErrorKind>, introduction: &str, description: &str) -> Refusal {
+    let code = match kind {
+        Some(ErrorKind::NotPermitted) => Code::NotAuthorized,
+        Some(ErrorKind::ResourceLimits | ErrorKind::StreamFull | ErrorKind::MessageTooLarge) => Code::QuotaExceeded,
+        Some(ErrorKind::NoStorage | ErrorKind::NoMemory | ErrorKind::TooManyStreams) => Code::QuotaExceeded,
+        _ => Code::Unspecified,
+    };
+    Refusal { code, text: format!("{introduction}: {}", clip(description.as_bytes(), TEXT_BYTES_MAX)) }
 }

@@ -286,7 +286,11 @@ impl<'r, 'm> Run<'r, 'm> {
         let is_of_copy = |answer: &Answer| match &answer.target {
             Target::Store { .. } => true,
             Target::Requester { to, .. } => to.token == COPY_TOKEN,
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => false,
+            Target::Subject(_)
+            | Target::Republished(_)
+            | Target::Publisher(..)
+            | Target::Broker(_)
+            | Target::Log(_) => false,
         };
         let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
         of_copies.into_iter().for_each(|answer| self.copy(answer));
@@ -306,7 +310,7 @@ impl<'r, 'm> Run<'r, 'm> {
                     }
                     Target::Subject(name) => advisor.publish(tenant, name, payload, *now),
                     Target::Republished(subject) => advisor.republish(tenant, &subject, headers, payload, *now),
-                    Target::Store { .. } | Target::Broker(_) | Target::Log(_) => {}
+                    Target::Store { .. } | Target::Publisher(..) | Target::Broker(_) | Target::Log(_) => {}
                 }
             }
             effects.flush(&site.shared, *now);
@@ -325,7 +329,11 @@ impl<'r, 'm> Run<'r, 'm> {
             Target::Requester { to, .. } => {
                 once(self.meter, Kind::Copied, || self.home.copied(tenant, None, &to.inbox, &headers, payload));
             }
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => {}
+            Target::Subject(_)
+            | Target::Republished(_)
+            | Target::Publisher(..)
+            | Target::Broker(_)
+            | Target::Log(_) => {}
         }
     }
 

@@ -175,7 +175,7 @@ impl Trial {
         let world = &mut self.stores.worlds[device.store];
         for order in device.orders.iter_mut().filter(|order| !order.is_received) {
             let Some(answer) = order.sent.and_then(|(token, _)| world.take(token)) else { break };
-            if answer.json()["seq"] != 1 {
+            if !matches!(answer.answer.target, Target::Publisher(..)) {
                 return self.disconnect(number);
             }
             *order = Order { sent: None, is_received: true, ..*order };

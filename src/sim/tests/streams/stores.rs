@@ -186,7 +186,11 @@ impl Stores {
             let to = match &answer.target {
                 Target::Store { site: wanted, .. } => (0..3).find(|store| site(*store) == *wanted).unwrap(),
                 Target::Requester { to, .. } => (0..3).find(|store| broker(*store) == to.origin).unwrap(),
-                Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => continue,
+                Target::Subject(_)
+                | Target::Republished(_)
+                | Target::Publisher(..)
+                | Target::Broker(_)
+                | Target::Log(_) => continue,
             };
             assert!(answer.payload.len() <= SMALL.payload_bytes as usize);
             if let [2, size, ..] = *answer.payload {
@@ -213,7 +217,11 @@ impl Stores {
                 home.offer(TENANT, Operation { subject, headers, payload, reply, rights: Arc::new(Owner), mqtt: None });
             }
             Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => {}
+            Target::Subject(_)
+            | Target::Republished(_)
+            | Target::Publisher(..)
+            | Target::Broker(_)
+            | Target::Log(_) => {}
         }
     }
 }

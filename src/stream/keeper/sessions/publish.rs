@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::replies::Address;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::message::{Message, Provenance, Writer};
-use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState};
+use glocal_core::mqtt::stored::{Enqueued, Publish, StoreState};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
@@ -16,9 +17,13 @@ use super::fan_out::FanOut;
 use super::stale::{Way, tagged};
 use super::table::{self, Outcome, Value, Write};
 use super::{Number, Sessions};
-use crate::keeper::requests::answers::error_json;
-use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
+use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
+
+/// Returns the answer to a publish that is in all its queues.
+pub(super) fn queued_answer(to: Address, unretained: Option<ApiError>) -> Answer {
+    Answer::new(Target::Publisher(to, Enqueued { unretained: unretained.map(Box::new) }), Bytes::new())
+}
 
 impl Sessions {
     /// Makes one step of a publish at this broker.
@@ -50,13 +55,10 @@ impl Sessions {
         }
 
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
-        let payload = match unretained {
-            Some(error) => json!({ "seq": 1, "error": error_json(&error) }).to_string().into(),
-            None => Bytes::from_static(QUEUED),
-        };
+        let answer = queued_answer(to, unretained);
         // Only MQTT limits the number of a client's unanswered publishes. The live copies slow those of other protocols.
         self.maintenance.slowing_peer.take_if(|_| publish.key.is_none());
-        self.answer_publisher(keeper, Answer::plain(to, payload), publish.message.len() as u64);
+        self.answer_publisher(keeper, answer, publish.message.len() as u64);
         Ok(Progress::Done(()))
     }
 

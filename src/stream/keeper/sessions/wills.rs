@@ -14,13 +14,14 @@ use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::class_of;
 use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
-use glocal_core::mqtt::stored::{Publish, QUEUED, StoreState, Takers};
+use glocal_core::mqtt::stored::{Publish, StoreState, Takers};
 use glocal_core::time::Time;
 
 use super::authors::name_in;
 use super::debts::{Debt, Duty, Slot};
 use super::entry::Audience;
 use super::fan_out::FanOut;
+use super::publish::queued_answer;
 use super::table::{Outcome, Value};
 use super::{Number, Sessions, tolerate};
 use crate::keeper::bounds::ledger::AccountId;
@@ -37,7 +38,7 @@ impl Sessions {
     ) -> Progress {
         let is_new = keeper.job.as_deref().is_none_or(|job| job.done == 0) && self.state != StoreState::Off;
         let (true, Some(key), Some(will)) = (is_new, &publish.key, Message::decode(&publish.message)) else {
-            keeper.answer(operation, Bytes::from_static(QUEUED));
+            keeper.output.answers.extend(operation.reply.clone().map(|to| queued_answer(to, None)));
             return Progress::Done(());
         };
         // A store that has begun again publishes the wills in its rows, because it takes their connections for dead.

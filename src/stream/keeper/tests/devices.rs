@@ -7,8 +7,8 @@ use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, End, Ended, Event, Notice, Open, OpenId, Publish, Request, Subscription,
-    Takers, Will, packet_id,
+    Acknowledgement, Attachment, Delivery, End, Ended, Enqueued, Event, Notice, Open, OpenId, Publish, Request,
+    Subscription, Takers, Will, packet_id,
 };
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::name::Class;
@@ -16,6 +16,7 @@ use glocal_core::time::UnixTime;
 
 use super::stores::Stores;
 use super::*;
+use crate::keeper::requests::answers::error_json;
 
 /// Rights of a store. A credential is the name of its device.
 #[derive(Default)]
@@ -270,14 +271,17 @@ impl Devices {
     #[track_caller]
     pub(super) fn publish(&mut self, number: usize, name: &str, words: &str) {
         for payload in words.split(' ') {
-            assert_eq!(self.send(number, Packet { name, payload, qos: 1, ..Packet::default() }), json!({ "seq": 1 }));
+            assert_eq!(
+                self.send(number, Packet { name, payload, qos: 1, ..Packet::default() }),
+                json!({ "queued": true })
+            );
         }
     }
 
     #[track_caller]
     pub(super) fn retain(&mut self, number: usize, name: &str, payload: &str) {
         let packet = Packet { name, payload, qos: 1, is_retained: true, id: None };
-        assert_eq!(self.send(number, packet), json!({ "seq": 1 }));
+        assert_eq!(self.send(number, packet), json!({ "queued": true }));
     }
 
     /// Sends the `PUBREL` that a device owes.
@@ -321,6 +325,10 @@ impl Devices {
                 }
                 Target::Broker(Notice::Dropped(class, reason, count)) => self.dropped.push((class, reason, count)),
                 Target::Broker(Notice::Ended(_, ended)) => self.ended = Some(ended),
+                Target::Publisher(_, Enqueued { unretained: None }) => self.answer = Some(json!({ "queued": true })),
+                Target::Publisher(_, Enqueued { unretained: Some(error) }) => {
+                    self.answer = Some(json!({ "queued": true, "error": error_json(&error) }));
+                }
                 Target::Requester { .. } => self.answer = serde_json::from_slice(&answer.payload).ok(),
                 _ => {}
             }

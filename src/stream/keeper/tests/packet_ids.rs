@@ -43,14 +43,14 @@ fn after_a_restore_only_an_equal_message_with_dup_is_a_repeat() {
         }
         restore(&mut devices, &backup);
         devices.all[writer].is_repeating = is_repeating;
-        assert_eq!(devices.send(writer, Packet { payload, ..OLD })["seq"], 1);
+        assert_eq!(devices.send(writer, Packet { payload, ..OLD })["queued"], true);
 
         // The id now belongs to this message, until its release.
         devices.kill(HOME);
         devices.connect(reader);
         devices.connect(writer);
         devices.all[writer].is_repeating = true;
-        assert_eq!(devices.send(writer, Packet { payload, ..OLD })["seq"], 1);
+        assert_eq!(devices.send(writer, Packet { payload, ..OLD })["queued"], true);
         devices.all[writer].unreleased = OLD.id;
         devices.release(writer);
         devices.pass(100);
@@ -72,7 +72,7 @@ fn a_publish_that_waits_through_a_failed_commit_is_neither_swallowed_nor_doubled
         devices.pass(5000);
         devices.connect(reader);
         devices.connect(writer);
-        assert_eq!(devices.send(writer, OLD)["seq"], 1);
+        assert_eq!(devices.send(writer, OLD)["queued"], true);
         devices.pass(100);
         assert_eq!(devices.words(reader), "old old");
     }

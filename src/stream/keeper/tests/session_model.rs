@@ -147,7 +147,7 @@ impl Model {
         let answer = self
             .devices
             .send(number, Packet { name: &name, payload: &payload, qos: 2, is_retained: false, id: Some(id) });
-        self.is_unanswered[store] = answer["seq"] != 1;
+        self.is_unanswered[store] = answer["queued"] != true;
         if !self.is_unanswered[store] {
             self.orders[store] += 1;
             self.devices.all[number].unreleased = Some(id);

@@ -154,7 +154,7 @@ fn a_message_for_many_sessions_reaches_each_once_after_a_failed_commit() {
         devices.stores.homes[HOME].fails = None;
         devices.connect(writer);
         devices.all[writer].is_repeating = true;
-        assert_eq!(devices.send(writer, packet)["seq"], 1);
+        assert_eq!(devices.send(writer, packet)["queued"], true);
         readers.iter().for_each(|reader| devices.connect(*reader));
         let counts = Vec::from_iter(readers.iter().map(|reader| devices.all[*reader].received.len()));
         assert_eq!(counts, [1; 40], "{good_commits}");
@@ -326,7 +326,7 @@ fn one_agent_cannot_fill_the_table() {
     let payload = "x".repeat(3000);
     let answers = ["a", "b", "c", "d"]
         .map(|name| devices.send(writer, Packet { name, payload: &payload, qos: 1, is_retained: true, id: None }));
-    assert_eq!(answers[2], json!({ "seq": 1 }));
+    assert_eq!(answers[2], json!({ "queued": true }));
     assert!(answers[3]["error"]["description"].as_str().unwrap().contains("retained_agent_percent"), "{answers:?}");
     assert_eq!((devices.table(HOME).len(), devices.dropped(DropReason::NotRetained)), (3, 1));
 }

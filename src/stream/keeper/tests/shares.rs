@@ -40,7 +40,7 @@ impl Devices {
 
     /// Returns true if the store has retained the message.
     fn try_retain(&mut self, number: usize, name: &str, payload: &str) -> bool {
-        self.send(number, Packet { name, payload, qos: 1, is_retained: true, id: None }) == json!({ "seq": 1 })
+        self.send(number, Packet { name, payload, qos: 1, is_retained: true, id: None }) == json!({ "queued": true })
     }
 
     /// Returns the payloads of one name that a device has got, with spaces between them.
@@ -500,11 +500,17 @@ impl Fleet {
             }
             Event::Read(store) => {
                 self.readings[store] += 1;
-                assert_eq!(self.send(store, &format!("readings.{store}"), &self.readings[store].to_string())["seq"], 1);
+                assert_eq!(
+                    self.send(store, &format!("readings.{store}"), &self.readings[store].to_string())["queued"],
+                    true
+                );
             }
             Event::Order(store) => {
                 self.orders[store] += 1;
-                assert_eq!(self.send(SERVER, &format!("orders.{store}"), &self.orders[store].to_string())["seq"], 1);
+                assert_eq!(
+                    self.send(SERVER, &format!("orders.{store}"), &self.orders[store].to_string())["queued"],
+                    true
+                );
             }
             Event::State(store) => self.devices.retain(store, &format!("state.{store}"), "on"),
             Event::Toggle(number) if self.devices.all[number].is_connected() => self.devices.disconnect(number),

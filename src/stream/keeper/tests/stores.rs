@@ -223,7 +223,11 @@ impl Stores {
                 home.keeper.copied(site(from).as_ref(), key, &answer.headers, answer.payload);
                 home.run(None)
             }
-            Target::Subject(_) | Target::Republished(_) | Target::Broker(_) | Target::Log(_) => unreachable!(),
+            Target::Subject(_)
+            | Target::Republished(_)
+            | Target::Publisher(..)
+            | Target::Broker(_)
+            | Target::Log(_) => unreachable!(),
         }
     }
 

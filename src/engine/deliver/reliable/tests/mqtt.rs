@@ -4,6 +4,7 @@ use bytes::Bytes;
 use glocal_core::limits::{
     MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS,
 };
+use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
 
 use super::*;
@@ -41,6 +42,10 @@ impl Line {
         self.carry();
         let [request] = self.requests_at(at).try_into().unwrap();
         request
+    }
+
+    fn confirm_queued(&self, at: usize, request: &Request) {
+        self.nodes[at].shared.tell_publisher(request.reply.as_ref().unwrap(), Enqueued::default());
     }
 
     fn answer(&mut self, at: usize, port: &mut Port, request: Request, payload: impl Into<Bytes>) {

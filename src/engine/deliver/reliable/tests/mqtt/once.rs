@@ -1,7 +1,7 @@
 //! Repeats at a broker with a session store. Each receiver gets the message once, whichever of them the first attempt has reached.
 
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::{self, Interest, Publish, QUEUED, Takers};
+use glocal_core::mqtt::stored::{self, Interest, Publish, Takers};
 
 use super::stored::with_sessions;
 use super::*;
@@ -61,7 +61,11 @@ impl Plant {
 
     fn answer(&mut self, requests: Vec<Request>, is_taken: bool) {
         for request in requests {
-            self.line.answer(A, &mut self.site, request, if is_taken { QUEUED } else { UNAVAILABLE });
+            match (is_taken, &request.mqtt) {
+                (true, Some(_)) => self.line.confirm_queued(A, &request),
+                (true, None) => self.line.answer(A, &mut self.site, request, STORED),
+                (false, _) => self.line.answer(A, &mut self.site, request, UNAVAILABLE),
+            }
         }
     }
 

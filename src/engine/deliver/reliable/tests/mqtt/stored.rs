@@ -5,7 +5,7 @@ use glocal_core::limits::{
     INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX, MQTT_STORE_RETRY_MS,
 };
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::{self, Event, Interest, Opened, QUEUED, StoreState};
+use glocal_core::mqtt::stored::{self, Event, Interest, Opened, StoreState};
 use glocal_core::name::RawFilter;
 use glocal_core::queue::notes::Note;
 use glocal_core::time::UnixTime;
@@ -85,11 +85,14 @@ fn a_native_publish_is_acknowledged_after_the_commit_of_its_entries_also_in_a_cu
     let mut client = line.client(A, "alice");
     line.cut_region_a();
     line.follow_for(2 * MISSED_MS_MAX);
-    for (number, answer, wanted) in [(1, QUEUED, vec![(1, 1)]), (2, FULL.as_bytes(), vec![])] {
+    for (number, refusal, wanted) in [(1, None, vec![(1, 1)]), (2, Some(FULL), vec![])] {
         let got = client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(number), "s.a", "", b"order"));
         assert_eq!(acks(&got), []);
         let [request] = queued(&line).try_into().unwrap();
-        line.answer(A, &mut site, request, answer);
+        match refusal {
+            Some(refusal) => line.answer(A, &mut site, request, refusal),
+            None => line.confirm_queued(A, &request),
+        }
         let got = client.read();
         let is_refusal = |got: &Got| matches!(got, Got::Control(Control::Denied(denied)) if denied.id == number);
         assert_eq!((got.iter().any(is_refusal), acks(&got)), (wanted.is_empty(), wanted));
@@ -98,7 +101,7 @@ fn a_native_publish_is_acknowledged_after_the_commit_of_its_entries_also_in_a_cu
 
 #[test]
 fn a_native_publish_that_is_queued_for_a_silent_broker_is_acknowledged_with_a_warning() {
-    let (mut line, _home, mut site) = with_sessions(Interest::PERSISTENT_AT_PEER);
+    let (mut line, _home, _site) = with_sessions(Interest::PERSISTENT_AT_PEER);
     let mut far = line.client(B, "far");
     line.say(B, &mut far, subscribe(1, "s.>"));
     let mut client = line.client(A, "alice");
@@ -106,7 +109,7 @@ fn a_native_publish_that_is_queued_for_a_silent_broker_is_acknowledged_with_a_wa
     line.carry();
     client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(1), "s.a", "", b"order"));
     let [request] = queued(&line).try_into().unwrap();
-    line.answer(A, &mut site, request, QUEUED);
+    line.confirm_queued(A, &request);
     assert_eq!(acks(&client.read()), []);
     let shared = &line.nodes[A].shared;
     tick(shared, line.now.plus_millis(MQTT_QUEUED_ACK_MS_MAX), &mut Batch::default());
@@ -140,7 +143,7 @@ fn a_home_that_is_silent_delays_a_local_message_only_briefly() {
 
 #[test]
 fn a_publish_names_the_oldest_one_that_is_not_queued_yet() {
-    let (mut line, _home, mut site) = with_sessions(Interest::HERE);
+    let (mut line, _home, _site) = with_sessions(Interest::HERE);
     let mut device = line.device(A, V5, &[]);
     let follows_since = |request: &Request| match request.mqtt.as_deref() {
         Some(stored::Request::Publish(publish)) => publish.follows_since,
@@ -152,7 +155,7 @@ fn a_publish_names_the_oldest_one_that_is_not_queued_yet() {
     let requests = queued(&line);
     assert_eq!(requests.iter().map(follows_since).collect::<Vec<_>>(), [None, Some(began)]);
     for request in requests {
-        line.answer(A, &mut site, request, QUEUED);
+        line.confirm_queued(A, &request);
     }
     assert_eq!(line.got(&mut device), ["PUBACK #1", "PUBACK #2"]);
     device.publish(&mut line.nodes[A], "s/a=3", 1, 3);
