@@ -59,7 +59,6 @@ while [ $# -gt 0 ]; do
     shift
 done
 [ ${#MANY[@]} -eq 0 ] || $ROWS_NAMED || ROWS=
-if $HAS_DEFAULTS && $WRITE; then die 'the chart compares brokers on one core each' 'leave out --write or --defaults'; fi
 for row in ${ROWS//,/ }; do
     case $row in
         pair-16 | pair-256 | pair-1024 | request | connect | idle | link | transit | fanout) ;;
@@ -210,8 +209,9 @@ done
 awk -v tables="$WORK/tables" -v goals="$WORK/goals" -v labels="$LABELS" -f "$HERE/peers/judge.awk" "$WORK/results"
 cat "$WORK/tables"
 if $WRITE; then
+    if $HAS_DEFAULTS; then SETTINGS='default settings'; else SETTINGS='one core each'; fi
     write_figures peers 'Glocal beside other brokers' \
-        "Medians of $ROUNDS rounds (least–greatest), $COUNT messages in each, brokers in turns." "$WORK/tables"
+        "Medians of $ROUNDS rounds (least–greatest), $COUNT messages in each, brokers in turns, $SETTINGS." "$WORK/tables"
 fi
 # The goals are about the cost on one core.
 ! $HAS_DEFAULTS || exit 0

@@ -1,0 +1,100 @@
+#!/usr/bin/env python3
+"""Measures the figures of docs/PERFORMANCE.md, and writes them into it.
+
+The document names its own commands. Each block of figures has this form, and gets those lines of its command's output that match
+the pattern:
+
+    <!-- keep: PATTERN -->
+    ```text
+    $ COMMAND
+    ```
+"""
+
+import argparse
+import hashlib
+import os
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+REPO = Path(__file__).resolve().parents[2]
+BLOCK = re.compile(r"(?P<head><!-- keep: (?P<keep>.*) -->\n```text\n\$ (?P<command>.*)\n)(?s:.*?)(?=^```$)", re.MULTILINE)
+# A script also fails if it only misses a goal. Such a figure is published, but none of a broken run.
+FAULT = re.compile(r"^(FAIL|error:|Traceback).*", re.MULTILINE)
+
+EXAMPLES = """examples:
+  run/bench/figures.py                   everything; needs root and an idle machine, and takes 55 minutes after the builds
+  run/bench/figures.py --only mqtt.sh    the commands that have this text
+  run/bench/figures.py --saved           writes the last outputs again, after a change of a pattern
+
+MESH_BIN and the other variables of the scripts name binaries that need no build."""
+
+
+class BrokenRun(Exception):
+    """A command has given no figures that can be published."""
+
+
+def measure(command: str, log: Path) -> None:
+    began = time.monotonic()
+    print(f"{command} …", flush=True)
+    with log.open("w") as output:
+        environment = {"CHECK_BOUNDS": "0", **os.environ}
+        subprocess.run(["bash", "-c", command], cwd=REPO, env=environment, stdout=output, stderr=output, check=False)
+    print(f"  {time.monotonic() - began:.0f} s", flush=True)
+
+
+def figures_in(log: Path, pattern: str) -> str:
+    if not log.exists():
+        raise BrokenRun("it has no saved output")
+    output = log.read_text(errors="replace")
+    if fault := FAULT.search(output):
+        raise BrokenRun(f"{fault[0]}; see {log}")
+    lines = [line.rstrip() for line in output.splitlines() if re.search(pattern, line)]
+    if not lines:
+        raise BrokenRun(f"no line of {log} matches {pattern}")
+    return "".join(f"{line}\n" for line in lines)
+
+
+def write(document: Path, command: str, log: Path) -> None:
+    """Replaces the figures of one command. The document is read again, because it may be edited during a long run."""
+
+    def fill(block: re.Match[str]) -> str:
+        return block["head"] + figures_in(log, block["keep"]) if block["command"] == command else block[0]
+
+    document.write_text(BLOCK.sub(fill, document.read_text(encoding="utf-8")), encoding="utf-8")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description="Measures the figures of the manual, and writes them into it.",
+        epilog=EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--only", action="append", metavar="TEXT", help="only the commands with this text; may be repeated")
+    parser.add_argument("--saved", action="store_true", help="takes the outputs of the last run")
+    parser.add_argument("--document", type=Path, default=REPO / "docs/PERFORMANCE.md", help="another document")
+    parser.add_argument("--logs", type=Path, default=REPO / "target/figures", help="directory for the whole outputs")
+    options = parser.parse_args()
+
+    commands = [block["command"] for block in BLOCK.finditer(options.document.read_text(encoding="utf-8"))]
+    wanted = [command for command in dict.fromkeys(commands) if any(text in command for text in options.only or [""])]
+    if not wanted:
+        sys.exit(f"error: {options.document} has no such command")
+    options.logs.mkdir(parents=True, exist_ok=True)
+    faults = []
+    for command in wanted:
+        log = options.logs / f"{hashlib.sha256(command.encode()).hexdigest()[:8]}.log"
+        if not options.saved:
+            measure(command, log)
+        try:
+            write(options.document, command, log)
+        except BrokenRun as error:
+            faults.append(f"error: '{command}' keeps its old figures: {error}")
+    if faults:
+        sys.exit("\n".join(faults))
+
+
+if __name__ == "__main__":
+    main()
