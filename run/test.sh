@@ -190,7 +190,7 @@ declare -A NEEDS=(
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto faketime'
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
-    [usage_test]='python node jq' [export_test]=jq
+    [usage_test]='python node jq' [export_test]=jq [figures_test]=python
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.

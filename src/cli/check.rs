@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_missing_file_is_named_although_another_error_contains_its_name() {
-        let text = format!("{BASE}fabric_root = \"fabric.pem\"\nbundle = \"fabric\"\n");
+        let text = format!("{BASE}fabric_root = \"absent.pem\"\nbundle = \"absent\"\n");
         let loaded = config::compile(&text, "node.toml".as_ref(), &[], []).unwrap();
         let keys: Vec<_> = Report::with_files(&loaded).errors.into_iter().map(|error| error.path).collect();
         assert_eq!(keys, ["fabric_root", "node_key", "bundle", "node_certificate"]);
