@@ -86,7 +86,7 @@ if $IS_LARGE; then
     must 'a tenant is added' on hq fabric add tenant large --regions hq --administrators hq/boss --wait
     must 'its administrator joins' join_agent large/hq/boss boss
     must 'it has a stream' on boss stream create big
-    must 'with 300 MB' on boss stream put big --lines --file <(head -c 225000000 /dev/urandom | base64 -w 3000)
+    must 'with 300 MB' on boss stream put big --lines < <(head -c 225000000 /dev/urandom | base64 -w 3000)
     EXPORT_MIB=$(peak_mib boss export "$RUN/large")
     IMPORT_MIB=$(peak_mib new import "$RUN/large")
     say "memory: $EXPORT_MIB MiB for the export, $IMPORT_MIB MiB for the import"

@@ -163,7 +163,8 @@ check "a site's growth is a metric" wait_for 30 grows
 http_get "$(node_key $NEAR ops_listen)" /metrics >"$MESH_DIR/site.metrics"
 http_get "$(node_key $HOME_NODE ops_listen)" /metrics >"$MESH_DIR/home.metrics"
 check 'a controller starts' start_controller acme
-check 'a broker joins it' join_broker plant/b1 acme
+check 'a site joins it' join_broker plant/b1 acme --site
+check 'its queue of MQTT is a metric' eventually 60 metric_at_least hq 1 glocal_mqtt_peer_connected tenant=acme peer=plant
 date +%s >"$(state_of b1)/last-backup"
 say 'no_such_key = 1' >>"$(state_of b1)/node.toml"
 check "the controller has the broker's problem" eventually 60 metric_at_least hq 1 glocal_broker_problems broker=plant/b1 kind=file

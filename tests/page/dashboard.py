@@ -13,7 +13,7 @@ import sys
 
 # Grafana assumes this interval, unless a query has a least step.
 ASSUMED_INTERVAL_S = 15
-LABELS = '{instance="a", tenant="t", class="live", reason="slow", edge="e"}'
+LABELS = '{instance="a", tenant="t", class="live", reason="parked-full", edge="e"}'
 
 
 def expanded(target):
