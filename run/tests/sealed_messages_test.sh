@@ -45,7 +45,7 @@ check 'a message for another recipient is refused' warns opened 'for other recip
 check 'an envelope on another subject is refused' warns opened "'orders.cancel' is refused: .* another subject"
 check 'a replay is refused' warns opened 'already opened \(4 refused'
 check 'other subscribers see only the clear message' prints 'orders.new in clear' grep -E 'in clear|for carol|one tea|one coffee' "$RUN/watched.out"
-head -c 1048576 /dev/zero >"$RUN/large"
+head -c 2097152 /dev/zero >"$RUN/large"
 check 'a payload without room for its seal is refused' fails_with 'with its seal of' on alice pub orders.new --file "$RUN/large" --to hq/anna
 
 # ── Requests
