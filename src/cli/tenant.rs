@@ -1,6 +1,7 @@
 //! `glocal tenant`: shows and changes what a tenant needs. Its administrator signs the requests about rules, and its home keeps streams,
 //! buckets and consumers.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -183,13 +184,35 @@ pub(super) fn revoke(
             let text = "from now on, only 'glocal tenant apply' changes this tenant's rules; those in the operator's plan have no effect";
             complain("note", text);
         }
-        part.revocations.extend(revocations());
+        let added = revocations();
+        part.revocations.extend_from_slice(&added);
         let answer = desk.ask(Some(TenantChange { base, part })).await;
         desk.close().await;
         // A revocation covers the whole of its second, and would also hit the token that is made next.
         while now().0 <= revoked_at.0 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Ok(answer?.version)
+        let answer = answer?;
+        warn_of_later_ends(tenant, &added, &answer);
+        Ok(answer.version)
     })
+}
+
+/// Names the clients whose revocation the controller has extended, because it knows a certificate that begins later.
+fn warn_of_later_ends(tenant: &TenantId, added: &[Revocation], answer: &TenantAnswer) {
+    let parts = |revocation: &Revocation| match revocation {
+        Revocation::IssuedBefore { region, agent: Some(agent), before } => {
+            Some((format!("{tenant}/{region}/{agent}"), *before))
+        }
+        _ => None,
+    };
+    let asked: BTreeMap<_, _> = added.iter().filter_map(parts).collect();
+    for (name, end) in answer.revocations().filter_map(parts) {
+        if asked.get(&name).is_some_and(|asked| end > *asked) {
+            complain(
+                "warning",
+                &format!("a certificate of {name} is newer than this clock, so the name is revoked until {end}"),
+            );
+        }
+    }
 }

@@ -15,6 +15,7 @@ pub(crate) mod rekey;
 pub mod reports;
 mod restored;
 mod revoke;
+pub(crate) mod starts;
 pub mod tokens;
 mod unheard;
 
@@ -404,6 +405,9 @@ impl Turn<'_> {
         // A certificate of this second must be covered, too.
         removed.add(gone, UnixTime(now().0 + 1));
         revocations.add(&removed.revocations(&plan));
+        if let Some(old) = &old {
+            revocations.add(&directory.missed_by_removals(&removed, old, &plan, now()));
+        }
         revocations.add(&directory.amended_revocations()?);
         let is_in_doubt = is_repair || directory.is_in_doubt(&plan);
         let running = Some(Running { in_force: directory.in_force(), revocations, root_key, is_in_doubt });

@@ -158,6 +158,17 @@ pub(crate) fn noted(directory: &Directory, tenant: &TenantId, region: &Label) ->
     entries.into_iter().flatten().flatten().filter_map(agent).map(|name| NodeId::new(region.clone(), name)).collect()
 }
 
+/// Returns the agents of a region that have [`leaves`].
+pub(super) fn known(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
+    let entries = std::fs::read_dir(directory.path(format!("agents/{tenant}")));
+    let ending = format!("@{region}.pem");
+    let agent = |entry: DirEntry| Label::parse(entry.file_name().to_str()?.strip_suffix(&ending)?).ok();
+    let planned = entries.into_iter().flatten().flatten().filter_map(agent);
+    let mut known = noted(directory, tenant, region);
+    known.extend(planned.map(|name| NodeId::new(region.clone(), name)));
+    known
+}
+
 fn path(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> PathBuf {
     directory.path(format!("{RECIPIENTS}/{tenant}/{agent}.pem"))
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Bundle, CELL, FLEETS, Member, OWN_CAS, SEALED, SITES};
+use glocal_core::access::bundle::{Bundle, CELL, FLEETS, Member, OWN_CAS, Revocation, SEALED, SITES};
 use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -216,6 +216,10 @@ fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<Te
 }
 
 impl Records for Directory {
+    fn missed_by(&self, tenant: &TenantId, revocation: &Revocation, now: UnixTime) -> Vec<Revocation> {
+        Self::missed_by(self, tenant, revocation, now)
+    }
+
     fn removals(&self) -> std::collections::BTreeMap<String, UnixTime> {
         self.removed().map(|removed| removed.times().clone()).unwrap_or_default()
     }

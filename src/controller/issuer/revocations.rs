@@ -11,8 +11,7 @@ use glocal_fabric::pki::BACKDATE_SECONDS;
 use glocal_fabric::plan::NodePlan;
 
 use super::{Issuer, Refusal};
-use crate::directory::agents::{self, GAIN_SECONDS};
-use crate::directory::{reports, tokens};
+use crate::directory::{reports, starts, tokens};
 use crate::names::Holder;
 
 impl Issuer<'_> {
@@ -22,16 +21,9 @@ impl Issuer<'_> {
         let place = holder.place();
         let latest_start = match holder {
             Holder::Broker(_) => reports::shown_start(self.directory, place),
-            Holder::Agent(tenant, _) => {
-                // A damaged file must not prevent the revocation.
-                let leaves = agents::leaves(self.directory, tenant, place).unwrap_or_default();
-                leaves.iter().map(|leaf| leaf.name().not_before).max()
-            }
+            Holder::Agent(tenant, _) => self.directory.latest_start(tenant, place),
         };
-        // The clock is behind now, or was ahead then. Renewals within a minute of the known one were not noted.
-        let last = latest_start.filter(|start| *start > self.now).map_or(self.now.0, |start| start.0 + GAIN_SECONDS);
-        let (region, agent) = (place.region().clone(), Some(place.agent().clone()));
-        Revocation::IssuedBefore { region, agent, before: UnixTime(last + 1) }
+        starts::revocation_of(place, latest_start, self.now)
     }
 
     /// Refuses a key that its name had when that was revoked, whatever the dates of its present certificate are.

@@ -191,3 +191,31 @@ fn a_certificate_from_a_clock_that_was_ahead_is_renewed_unless_its_name_is_revok
     fabric.revoke("press", UnixTime(now().0 + 1));
     assert_refused(fabric.renew(DAY, &ahead, &own), "cert-revoked");
 }
+
+#[test]
+fn a_tenant_that_is_added_again_does_not_inherit_a_certificate_from_a_clock_that_was_ahead() {
+    let fabric = Fabric::new();
+    let add = || fabric.edit(|draft| draft.add_tenant(&tenant("beta", &["hq"])).unwrap()).unwrap();
+    add();
+    let own = key();
+    let first = fabric.enrol(0, &fabric.token("beta/hq/press"), &own).unwrap();
+    let ahead = fabric.renew(70 * DAY, &first, &own).unwrap();
+    fabric.edit(|draft| draft.remove_tenant(&id("beta"))).unwrap();
+    add();
+    assert_refused(fabric.renew(71 * DAY, &ahead, &own), "cert-revoked");
+    fabric.token_by(2, "beta/hq/other", 1, None).unwrap();
+}
+
+#[test]
+fn a_revocation_of_a_region_is_completed_only_for_the_names_that_it_misses() {
+    let fabric = Fabric::new();
+    let own = key();
+    let first = fabric.enrol(0, &fabric.token("acme/hq/press"), &own).unwrap();
+    fabric.enrol(0, &fabric.token("acme/hq/other"), &key()).unwrap();
+    let ahead = fabric.renew(70 * DAY, &first, &own).unwrap();
+    fabric.renew(0, &ahead, &own).unwrap();
+    let whole = Revocation::IssuedBefore { region: label("hq"), agent: None, before: UnixTime(now().0 + 1) };
+    let further = fabric.directory.missed_by(&id("acme"), &whole, now());
+    let issuer = pki::key_id(&ahead.certificates()[1]).unwrap();
+    assert!(matches!(&further[..], [only] if only.covers(ahead.name(), issuer)), "{further:?}");
+}

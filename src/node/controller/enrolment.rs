@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use glocal_core::access::bundle::Revocation;
 use glocal_core::count::Counter;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -23,6 +24,9 @@ pub trait Records: fmt::Debug + Send + Sync {
     /// # Errors
     /// The reason why that is not known.
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
+
+    /// Returns a revocation for each agent that `revocation` names, but of which it misses a known certificate. It reads files.
+    fn missed_by(&self, tenant: &TenantId, revocation: &Revocation, now: UnixTime) -> Vec<Revocation>;
 
     /// Returns the time at which each tenant was last removed. It reads a file.
     fn removals(&self) -> BTreeMap<String, UnixTime>;

@@ -11,7 +11,9 @@ mod responder;
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Bundle, Piece, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor};
+use glocal_core::access::bundle::{
+    Bundle, Piece, Revocation, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor,
+};
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
@@ -76,13 +78,13 @@ impl Reloader {
         let mut held = self.held.lock().await;
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
-        for Waiting { administrator, change, done } in waiting {
+        for Waiting { administrator, change, further, done } in waiting {
             // The responder and the controller's port can each bring a change of the same section. Only one can replace it.
             if changes.iter().any(|(base, _)| *base == change.base) {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;
             }
-            match held.changed(&administrator, &change) {
+            match held.changed(&administrator, &change, &further) {
                 Ok(piece) => {
                     let old = held.holding.bundle().section(administrator.tenant().as_str());
                     let items = old.map(|old| differences::describe(old, &piece.section)).unwrap_or_default();
@@ -136,8 +138,13 @@ impl Reloader {
 impl Held {
     /// Returns the changed section of the administrator's tenant. Its rules and grants must fit into an answer, so that
     /// administrators can always read them. Their own revocations count, too, because they stay in every later bundle.
-    fn changed(&self, administrator: &Principal, change: &TenantChange) -> Result<Piece, String> {
-        let section = self.holding.bundle().changed(administrator, change, unix_now());
+    fn changed(
+        &self,
+        administrator: &Principal,
+        change: &TenantChange,
+        further: &[Revocation],
+    ) -> Result<Piece, String> {
+        let section = self.holding.bundle().changed(administrator, change, further, unix_now());
         let section = section.map_err(|refusal| refusal.to_string())?;
         let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };
         let rules_bytes = encode_answer(&Ok(answer)).map_err(|error| error.to_string())?.len() as u64;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
-use glocal_core::access::bundle::{Bundle, ResignHold, TenantChange, resign_pause_ms};
+use glocal_core::access::bundle::{Bundle, ResignHold, Revocation, TenantChange, resign_pause_ms};
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
 use glocal_core::limits::RELOAD_RETRY_MS_MAX;
@@ -169,5 +169,7 @@ pub(crate) struct Served {
 pub(crate) struct Waiting {
     pub(crate) administrator: Principal,
     pub(crate) change: TenantChange,
+    /// Revocations of the certificates that the change means, but whose dates it misses.
+    pub(crate) further: Vec<Revocation>,
     pub(crate) done: oneshot::Sender<Result<(), String>>,
 }

@@ -65,6 +65,32 @@ fn agents_and_brokers_replace_certificates_from_a_clock_that_was_ahead() {
 }
 
 #[test]
+fn an_administrator_revokes_a_certificate_that_begins_in_the_future() {
+    let hub = Hub::start(&[]);
+    let (thief, honest) = (hub.joined_agent("press"), hub.joined_agent("lathe"));
+    let set_day = |day: i64| [&hub.machine, &thief, &honest].map(|machine| machine.set_day(day));
+    let file = "config/keys/press/agent.pem";
+    set_day(2);
+    eventually_blocking("a certificate of the future", || {
+        thief.command(&["renew", "--force"]).output().unwrap();
+        (start_of_certificate(&thief, file) > glocal_fabric::apply::now().0 + 86_400).then_some(())
+    });
+
+    set_day(0);
+    let revoke = ["revoke", "--agent", "acme/hq/press", "--context", "admin"];
+    let revoked = eventually_blocking("the revocation", || {
+        Some(hub.machine.command(&revoke).output().unwrap()).filter(|output| output.status.success())
+    });
+    set_day(3);
+    eventually_blocking("the other client", || {
+        honest.command(&["whoami"]).output().unwrap().status.success().then_some(())
+    });
+    assert!(thief.remarks(1, &["renew", "--force"]).contains("revoked"));
+    assert!(!thief.command(&["whoami"]).output().unwrap().status.success());
+    assert!(String::from_utf8_lossy(&revoked.stderr).contains("the name is revoked until"), "{revoked:?}");
+}
+
+#[test]
 fn a_broker_that_started_with_its_clock_ahead_bridges_when_the_clock_is_corrected() {
     let hub = Hub::start(&[]);
     let (site, device) = (Machine::new(), Machine::new());

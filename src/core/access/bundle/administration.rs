@@ -21,6 +21,9 @@ use crate::time::UnixTime;
 /// Agents of the tenant can therefore write to it, but only the re-signer and superusers can read it.
 pub const TENANT_REQUESTS: &str = "inbox.$fabric.tenant";
 
+/// Time that a command may take between dating a revocation and dating its request, in seconds.
+const PREPARATION_SECONDS: i64 = 5;
+
 /// Administrators of a tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Administrators {
@@ -137,6 +140,23 @@ impl TenantRequest {
         let is_timely = self.at.0.abs_diff(now.0) <= TENANT_REQUEST_SECONDS_MAX.unsigned_abs();
         if is_timely { Ok(()) } else { Err(TenantRefusal::Time(self.at)) }
     }
+
+    /// Returns the new revocations that mean all certificates so far, one for each name. Their date has reached the sender's clock.
+    #[must_use]
+    pub fn revocations_until_now(&self, section: &Section) -> Vec<Revocation> {
+        let Some(change) = &self.change else { return Vec::new() };
+        let mut names = HashSet::new();
+        let mut found = Vec::new();
+        for revocation in section.lacking(&change.part.revocations) {
+            if let Revocation::IssuedBefore { region, agent, before } = revocation
+                && before.0 >= self.at.0.saturating_sub(PREPARATION_SECONDS)
+                && names.insert((region, agent))
+            {
+                found.push(revocation.clone());
+            }
+        }
+        found
+    }
 }
 
 impl Section {
@@ -174,7 +194,8 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns the section of the administrator's tenant after a change.
+    /// Returns the section of the administrator's tenant after a change. The re-signer adds the `further` revocations itself, so they
+    /// may end in the future.
     ///
     /// # Errors
     /// The reason to refuse the change.
@@ -182,6 +203,7 @@ impl Bundle {
         &self,
         administrator: &Principal,
         change: &TenantChange,
+        further: &[Revocation],
         now: UnixTime,
     ) -> Result<Section, TenantRefusal> {
         let entry = self.tenant(administrator.tenant()).filter(|entry| entry.digest == change.base);
@@ -191,15 +213,15 @@ impl Bundle {
         change.part.check_placeholders(&entry.section)?;
         let mut part = change.part.clone();
         part.revocations.retain(|revocation| revocation.left_out().is_none());
-        let mut added_bytes = 0;
         for revocation in entry.section.lacking(&part.revocations) {
-            added_bytes += revocation.encoded_bytes();
             if let Revocation::IssuedBefore { before, .. } = revocation
                 && before.0 > now.0.saturating_add(TENANT_REQUEST_SECONDS_MAX)
             {
                 return Err(TenantRefusal::Future(*before));
             }
         }
+        part.revocations.extend_from_slice(further);
+        let added_bytes = entry.section.lacking(&part.revocations).map(Revocation::encoded_bytes).sum();
         let section = entry.section.with_part(part, entry.section.administrators.next_revision(added_bytes));
         self.check_section(&section)?;
         section.check_reach(administrator)?;

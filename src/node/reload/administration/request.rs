@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{TenantAnswer, TenantChange, TenantRequest};
+use glocal_core::access::bundle::{Revocation, TenantAnswer, TenantChange, TenantRequest};
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
@@ -15,6 +15,8 @@ use tokio::sync::oneshot;
 use crate::context::Context;
 use crate::reloader::resigner::Waiting;
 use crate::trust::unix_now;
+
+const NO_CONTROLLER: &str = "the controller is not running; try again later";
 
 /// Answers a signed request about a tenant's section. Returns when its change is in force. The answer leaves out the
 /// revocations with which it would take more than `bytes_max`.
@@ -70,7 +72,8 @@ async fn answer(
         if change.part.has_fleet_rules() && !section.has_fleets() {
             check_releases(context, tenant).await?;
         }
-        submit(context, sender, change).await?;
+        let until_now = request.revocations_until_now(section);
+        submit(context, sender, change, until_now).await?;
     }
     let bundle = Arc::clone(context.trust().bundle());
     let found = bundle.section(tenant.as_str()).zip(bundle.section_digest(tenant.as_str()));
@@ -91,7 +94,7 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
     let (context, tenant) = (context.clone(), tenant.clone());
     let search = move || context.controller.enrolment.records.get().map(|records| records.without_fleets(&tenant));
     let found = tokio::task::spawn_blocking(search).await.ok().flatten();
-    match found.ok_or("the controller is not running; try again later")?? {
+    match found.ok_or(NO_CONTROLLER)?? {
         None => Ok(()),
         Some(broker) => Err(format!(
             "{broker} has not reported that its release knows rules for fleets; ask the operator to upgrade it"
@@ -99,8 +102,31 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
     }
 }
 
+/// Returns revocations for the known certificates that begin too late for these ones. Only a controller knows certificates.
+async fn missed_by(
+    context: &Context,
+    tenant: &TenantId,
+    revocations: Vec<Revocation>,
+) -> Result<Vec<Revocation>, String> {
+    if revocations.is_empty() || context.config().controller.is_none() {
+        return Ok(Vec::new());
+    }
+    let (context, tenant) = (context.clone(), tenant.clone());
+    let search = move || {
+        let records = context.controller.enrolment.records.get()?;
+        Some(revocations.iter().flat_map(|one| records.missed_by(&tenant, one, unix_now())).collect())
+    };
+    let found = tokio::task::spawn_blocking(search).await.ok().flatten();
+    found.ok_or_else(|| NO_CONTROLLER.to_owned())
+}
+
 /// Charges the tenant for a change, and waits until it is signed.
-async fn submit(context: &Context, sender: &Principal, change: TenantChange) -> Result<(), String> {
+async fn submit(
+    context: &Context,
+    sender: &Principal,
+    change: TenantChange,
+    until_now: Vec<Revocation>,
+) -> Result<(), String> {
     let administration = &context.reloader.resigner().ok_or("this broker does not sign rules")?.administration;
     let now = context.clock.now();
     let full = || TokenBucket::new(1, TENANT_CHANGES_BURST * TENANT_CHANGE_SECONDS, now);
@@ -112,8 +138,9 @@ async fn submit(context: &Context, sender: &Principal, change: TenantChange) -> 
         .take(TENANT_CHANGE_SECONDS, now);
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
+    let further = missed_by(context, sender.tenant(), until_now).await?;
     let (done, result) = oneshot::channel();
-    administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, done });
+    administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, further, done });
     let result = tokio::select! {
         () = context.stop.cancelled() => Err("the broker that signs the rules is stopping".to_owned()),
         result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),

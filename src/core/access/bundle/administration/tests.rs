@@ -32,7 +32,7 @@ fn revoked(agent: &str, before: i64) -> Revocation {
 }
 
 fn changed(bundle: &Bundle, base: SectionDigest, part: TenantPart) -> Result<Section, TenantRefusal> {
-    bundle.changed(&alice(), &TenantChange { base, part }, NOW)
+    bundle.changed(&alice(), &TenantChange { base, part }, &[], NOW)
 }
 
 #[test]
@@ -98,6 +98,19 @@ fn a_change_cannot_break_the_section_or_revoke_the_future() {
     assert_eq!(refused(future), TenantRefusal::Future(UnixTime(1_301)));
     let known = TenantPart { revocations: vec![revoked("x", i64::MAX)], ..TenantPart::default() };
     assert!(changed(&bundle, DIGEST, known).is_ok(), "the operator has revoked it");
+}
+
+#[test]
+fn only_new_revocations_that_reach_the_time_of_their_request_mean_all_certificates() {
+    let bundle = bundle(|acme| acme.revocations = vec![revoked("x", i64::MAX)]);
+    let revocations = vec![revoked("x", i64::MAX), revoked("old", 900), revoked("bob", 1_001), revoked("bob", 1_002)];
+    let change = TenantChange { base: DIGEST, part: TenantPart { revocations, ..TenantPart::default() } };
+    let request = TenantRequest { at: NOW, change: Some(change.clone()) };
+    assert_eq!(request.revocations_until_now(bundle.section("acme").unwrap()), [revoked("bob", 1_001)]);
+
+    let further = revoked("bob", 99_999);
+    let section = bundle.changed(&alice(), &change, std::slice::from_ref(&further), NOW).unwrap();
+    assert!(section.revocations.contains(&further));
 }
 
 #[test]
