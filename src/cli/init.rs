@@ -388,11 +388,10 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     let region = node.id.region();
     let tenant = plan.tenants.first().map_or("TENANT", |tenant| tenant.id.as_str());
     let mut text = format!(
-        "Fabric '{}' is in {}, with the broker {} at {}.\nPorts: {} for clients, {} for NATS clients, {}{} to join.\n",
-        plan.fabric,
-        control.installation.dir.display(),
+        "The broker {} is at {}, and its files are in {}.\nPorts: {} for clients, {} for NATS clients, {}{} to join.\n",
         node.id,
         join(node.hosts.iter()),
+        control.installation.dir.display(),
         node.ports.number(Listener::Native),
         node.ports.get(Listener::Nats).map_or_else(|| "none".to_owned(), |port| port.to_string()),
         further_ports(node),
@@ -406,7 +405,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     }
     if let Some(stored) = context {
         text += &format!(
-            "\nThe context '{}' is an administrator of tenant '{tenant}'. Try:\n  \
+            "\nYou are '{}', an administrator of tenant '{tenant}'. Try:\n  \
              glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders\n",
             stored.name
         );
@@ -417,12 +416,12 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
          glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
     );
     if node.listen.is_loopback() {
-        text += "Only this machine can connect. docs/JOIN.md says how to open this fabric to others.\n";
+        text += "Only this machine can connect. docs/JOIN.md says how to let others connect.\n";
     }
     let root_key = control.directory.path("root/root.key");
     if root_key.exists() {
         text += &format!(
-            "\nIn production, move {} to a safe place.\nOnly a new region and a rekey need it again, with --root-key FILE.\n",
+            "\nIn production, move {} to a safe place.\nYou need it again only to add a region or to replace all keys, with --root-key FILE.\n",
             quoted(&root_key)
         );
     }

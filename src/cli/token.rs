@@ -288,11 +288,15 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
     })?;
     let no_token = || format!("{id} is in the plan, but no token was made");
     let spread = control.spread(&changed).with_context(no_token)?;
-    for line in spread.lines() {
-        note(&line);
+    if spread.needs_attention() {
+        spread.lines().iter().for_each(|line| note(line));
     }
     spread.require("then run the same command again, or run it now without --wait").with_context(no_token)?;
     tell_place(&before, &changed.plan, id);
+    // A site is made to work through a cut.
+    if !args.as_site.is_site {
+        tell_splits(&changed.plan, id);
+    }
     args.as_site.tell(&changed.plan, id);
     if has_joined {
         complain(
@@ -327,25 +331,32 @@ fn check_default_port(plan: &Plan) -> anyhow::Result<()> {
     ))
 }
 
-/// Prints the tenants that a new broker serves, those that its neighbours gain because of it, and those that the loss of a neighbour would
-/// partition.
+fn neighbours<'p>(plan: &'p Plan, id: &'p NodeId) -> impl Iterator<Item = &'p NodeId> {
+    plan.edges_of(id).flat_map(|edge| [&edge.dial, &edge.accept]).filter(move |end| *end != id)
+}
+
+/// Prints the tenants that a new broker serves, and those that its neighbours gain because of it.
 fn tell_place(before: &Plan, plan: &Plan, id: &NodeId) {
     note(&format!("{id} serves {}", join(tenants_of(plan, id).iter())));
-    let splits = plan.splits();
-    let peers = plan.edges_of(id).flat_map(|edge| [&edge.dial, &edge.accept]).filter(|end| *end != id);
-    for peer in peers {
+    for peer in neighbours(plan, id) {
         let had: BTreeSet<_> = sections_of(before, peer).into_iter().collect();
         let gained = some(sections_of(plan, peer).iter().filter(|tenant| !had.contains(*tenant)));
         if !gained.is_empty() {
             complain("warning", &format!("{peer} is on the way, so it also serves {gained}"));
         }
-        if let Some(tenants) = splits.get(peer) {
-            let tenants = some(tenants.iter());
-            complain(
-                "note",
-                &format!("the loss of {peer} splits {tenants}; 'glocal fabric add edge' adds a way around it"),
-            );
-        }
+    }
+}
+
+/// Prints the tenants that the loss of a new broker's neighbour would partition.
+fn tell_splits(plan: &Plan, id: &NodeId) {
+    let splits = plan.splits();
+    for peer in neighbours(plan, id) {
+        let Some(tenants) = splits.get(peer) else { continue };
+        let tenants = some(tenants.iter());
+        complain(
+            "note",
+            &format!("the loss of {peer} splits {tenants}; 'glocal fabric add edge' adds a way around it"),
+        );
     }
 }
 
@@ -364,7 +375,10 @@ fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<ExitCode> {
     }
     if !json {
         if loopback(token.controller.host()).is_some() {
-            complain("note", "the controller is on loopback, so this token works only on this machine");
+            complain(
+                "note",
+                &format!("this token names {}, so it works only on this machine", token.controller.host()),
+            );
         }
         let uses = counted(info.uses, "use");
         note(&format!(

@@ -37,6 +37,45 @@ const THREADS: usize = 3;
 const PARTS_FOR_USERS: usize = 2;
 /// The only script that the README names.
 const TEST_SCRIPT: &str = "run/test.sh";
+/// The tutorial for a new user, who must not meet [`LATER_TERMS`] in its text or in the output of its commands.
+const FIRST_TUTORIAL: &str = "docs/FACTORY.md";
+const LATER_TERMS: [&str; 17] = [
+    "source",
+    "mirror",
+    "edge",
+    "bundle",
+    "class",
+    "fabric",
+    "controller",
+    "context",
+    "consumer",
+    "rekey",
+    "plan",
+    "bridge",
+    "grant",
+    "operator",
+    "section",
+    "cell",
+    "ca",
+];
+
+fn check_terms(document: &str, printed: &str) -> Result<(), String> {
+    if document != FIRST_TUTORIAL {
+        return Ok(());
+    }
+    let all = (text(document).unwrap() + printed).to_lowercase();
+    // Paths and tokens are no terms.
+    let prose = all.split_whitespace().filter(|word| !word.starts_with('/') && !word.contains("glocal1,"));
+    let words = prose.flat_map(|word| word.split(|letter: char| !letter.is_alphanumeric()));
+    let found: Vec<_> = words
+        .filter(|word| [*word, word.strip_suffix('s').unwrap_or(word)].iter().any(|one| LATER_TERMS.contains(one)))
+        .collect();
+    if found.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(" a new user meets {found:?}; the commands printed:\n{printed}"))
+    }
+}
 
 #[test]
 fn documents_show_the_real_output() {
@@ -68,7 +107,8 @@ fn documents_show_the_real_output() {
     let work = || {
         while let Some((document, steps)) = next_page() {
             let began = Instant::now();
-            if let Err(failure) = shell::run(&steps, &binary) {
+            let printed = shell::run(&steps, &binary);
+            if let Err(failure) = printed.and_then(|printed| check_terms(&document, &printed)) {
                 failures.lock().unwrap().push(format!("{document}:{failure}"));
             }
             println!("{document}: {} commands in {:.1?}", steps.len(), began.elapsed());

@@ -147,6 +147,11 @@ impl Spread {
         self
     }
 
+    /// Returns true if a token has ended, or if a broker may run without the change.
+    pub(crate) const fn needs_attention(&self) -> bool {
+        !self.ended.is_empty() || !self.lacking.is_empty() || !self.pending.is_empty()
+    }
+
     /// Returns the lines that say which tokens have ended, and which brokers have the bundle.
     pub(crate) fn lines(&self) -> Vec<String> {
         let version = self.version;

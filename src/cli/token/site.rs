@@ -8,7 +8,8 @@ use glocal_fabric::plan::{TenantPlan, site_name};
 
 use crate::control::Control;
 use crate::output::note;
-use crate::sites::{describe, name_of};
+use crate::sites::name_of;
+use crate::stream::units::show_size;
 use crate::units;
 
 /// Flags of a broker that is a site.
@@ -17,7 +18,7 @@ use crate::units;
 pub(super) struct Args {
     /// Makes the broker a site of its tenants, which stores their messages also without its link.
     #[arg(long = "site")]
-    is_site: bool,
+    pub(super) is_site: bool,
     /// Name of the site; the broker's region by default.
     #[arg(long = "as", value_name = "NAME", requires = "is_site", value_parser = site_name)]
     site_name: Option<SiteName>,
@@ -63,7 +64,8 @@ impl Args {
     pub(super) fn tell(&self, plan: &Plan, broker: &NodeId) {
         for tenant in plan.tenants.iter().filter(|_| self.is_site) {
             if let Some(site) = tenant.site_at(broker) {
-                note(&format!("site {} of {}: {}", site.name, tenant.id, describe(site)));
+                let size = show_size(site.terms.stream_bytes);
+                note(&format!("site {} of {}: on {broker}, at most {size}", site.name, tenant.id));
             }
         }
     }
