@@ -95,15 +95,14 @@ impl<'m> Message<'m> {
         self.tenant.counters().class(self.destination.class())
     }
 
-    /// Returns the size of the payload, if the message counts in the usage. Of a store's answers, only stored messages do.
-    pub(crate) fn counted_bytes(&self) -> Option<usize> {
+    /// Returns true if the message counts in the usage. Of a store's answers, only stored messages do.
+    pub(crate) fn is_counted(&self) -> bool {
         let name = self.destination.raw().as_str();
-        let is_counted = match self.shown {
+        match self.shown {
             Some(subject) => !subject.is_empty(),
             // Brokers answer inquiries and administrators at reply subjects.
             None => is_counted(name) && (!self.sender.is_nameless() || may_be_stored(self.destination.raw())),
-        };
-        is_counted.then_some(self.payload.len())
+        }
     }
 
     /// Returns true if the header `Glocal-Sender` stays as a store has sent it: with the original publisher, or absent.

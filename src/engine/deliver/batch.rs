@@ -219,7 +219,7 @@ impl Batch {
 
         self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
         let handles = Handles::of(message, targets.iter().map(|target| target.broker));
-        let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted: false, seq: message.seq, counted: None };
+        let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, seq: message.seq, ..Frame::default() };
         let class = message.destination.class();
         append(&mut target.items, frame, message.tenant, class, |last| last.are_same(&handles), || handles.clone());
     }
@@ -391,7 +391,8 @@ fn collect(
         *reserved += whole;
         *free = free.saturating_sub(whole);
     }
-    let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted, seq: 0, counted: message.counted_bytes() };
+    let (is_counted, payload_bytes) = (message.is_counted(), message.payload.len());
+    let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted, seq: 0, is_counted, payload_bytes };
     append(&mut target.items, frame, message.tenant, class, |()| true, || ());
     bytes + QUEUED_FRAME_OVERHEAD_BYTES
 }

@@ -109,7 +109,7 @@ pub(crate) enum Template {
 
 impl Template {
     /// Appends a frame to a chunk and returns its size in bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write_into(&self, out: &mut BytesMut, message: &Plain<'_>) -> usize {
         let Body { headers, payload, nats_tail } = message.body;
         match self {

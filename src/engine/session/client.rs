@@ -592,7 +592,7 @@ impl Client {
         }
         self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
         let is_repeat = outgoing.done.subscribers || outgoing.done.store || outgoing.done.queues;
-        if is_repeat || identity.principal.role() == Role::Internal || message.counted_bytes().is_none() {
+        if is_repeat || identity.principal.role() == Role::Internal || !message.is_counted() {
             self.accepted.exempt(outgoing.payload);
         }
         resolution.note_withheld(now);

@@ -37,7 +37,7 @@ impl DataTemplate {
 
     /// Appends one frame and returns its length in bytes. The caller must have checked the limits of headers and
     /// payload.
-    #[inline]
+    #[inline(always)]
     pub fn write_into(&self, out: &mut BytesMut, seq: u64, headers: &[u8], payload: &[u8]) -> usize {
         let start = out.len();
         let bytes = self.head.len() + headers.len() + payload.len();

@@ -27,8 +27,9 @@ pub(super) struct Item<H> {
     pub(super) seq: u64,
     /// Number of frames.
     pub(super) frames: u32,
-    /// Size of the payloads, if they count in the usage.
-    counted: Option<usize>,
+    /// True if the messages count in the usage.
+    is_counted: bool,
+    payload_bytes: usize,
 }
 
 /// One frame that was appended to a target's chunk.
@@ -39,7 +40,8 @@ pub(super) struct Frame {
     pub(super) ttl_ms: Option<u32>,
     pub(super) admitted: bool,
     pub(super) seq: u64,
-    pub(super) counted: Option<usize>,
+    pub(super) is_counted: bool,
+    pub(super) payload_bytes: usize,
 }
 
 impl Item<()> {
@@ -56,7 +58,8 @@ impl Item<()> {
             joins: None,
             seq: 0,
             frames: frame.frames,
-            counted: frame.is_counted.then_some(frame.payload_bytes as usize),
+            is_counted: frame.is_counted,
+            payload_bytes: frame.payload_bytes as usize,
         }
     }
 }
@@ -68,8 +71,8 @@ impl<H> Item<H> {
             Some(all) if self.bytes == 0 => QueuedFrame::new(all),
             tail => QueuedFrame { tail, ..QueuedFrame::new(chunk.split_to(self.bytes.min(chunk.len()))) },
         };
-        let frame =
-            frame.with_ttl_ms(self.ttl_ms).with_frames(self.frames).admitted(self.admitted).counting(self.counted);
+        let counted = self.is_counted.then_some(self.payload_bytes);
+        let frame = frame.with_ttl_ms(self.ttl_ms).with_frames(self.frames).admitted(self.admitted).counting(counted);
         (self.class, frame, self.tenant)
     }
 
@@ -94,23 +97,36 @@ pub(super) fn append<H>(
     same: impl FnOnce(&H) -> bool,
     handles: impl FnOnce() -> H,
 ) {
-    let Frame { bytes, tail, ttl_ms, admitted, seq, counted } = frame;
+    let Frame { bytes, tail, ttl_ms, admitted, seq, is_counted, payload_bytes } = frame;
     let joins = (tail.is_none() && ttl_ms.is_none()).then_some(admitted);
     if let Some(last) = items.last_mut()
         && joins.is_some()
         && last.joins == joins
         && last.class == class
-        && last.counted.is_some() == counted.is_some()
+        && last.is_counted == is_counted
         && last.bytes + bytes <= RUN_BYTES_MAX
         && Arc::ptr_eq(&last.tenant, tenant)
         && same(&last.handles)
     {
         last.bytes += bytes;
         last.frames += 1;
-        last.counted = last.counted.map(|bytes| bytes + counted.unwrap_or(0));
+        last.payload_bytes += payload_bytes;
         return;
     }
     let tenant = Arc::clone(tenant);
     let handles = handles();
-    items.push(Item { class, bytes, tail, ttl_ms, tenant, handles, admitted, joins, seq, frames: 1, counted });
+    items.push(Item {
+        class,
+        bytes,
+        tail,
+        ttl_ms,
+        tenant,
+        handles,
+        admitted,
+        joins,
+        seq,
+        frames: 1,
+        is_counted,
+        payload_bytes,
+    });
 }

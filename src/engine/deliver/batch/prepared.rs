@@ -104,7 +104,7 @@ impl Prepared {
             return None;
         }
         let mut prepared =
-            Self { incarnation: pattern.incarnation, is_counted: pattern.counted_bytes().is_some(), ..Self::default() };
+            Self { incarnation: pattern.incarnation, is_counted: pattern.is_counted(), ..Self::default() };
         for SessionTarget { session, form, subs } in sessions {
             if subs.iter().any(|sub| sub.wants_sender()) {
                 return None;
@@ -247,9 +247,8 @@ impl Batch {
         self.beside = false;
         let copies = prepared.sessions.len() + prepared.edges.len();
         self.work.add_bytes(copies * (COPY_WORK_BYTES + message.body.payload.len()) + prepared.named_work_bytes);
-        let counted = prepared.is_counted.then_some(message.body.payload.len());
         match &prepared.groups {
-            Some(groups) => self.send_to_groups(groups, message, counted),
+            Some(groups) => self.send_to_groups(groups, message, prepared.is_counted),
             None if self.open.is_some() => self.scatter(),
             None => {}
         }
@@ -268,7 +267,9 @@ impl Batch {
             };
             let bytes = copy.template.write_into(&mut target.chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
-            append(&mut target.items, Frame { counted, ..frame(bytes) }, tenant, class, |()| true, || ());
+            let frame =
+                Frame { is_counted: prepared.is_counted, payload_bytes: message.body.payload.len(), ..frame(bytes) };
+            append(&mut target.items, frame, tenant, class, |()| true, || ());
         }
         for copy in &prepared.edges {
             let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
@@ -290,7 +291,7 @@ impl Batch {
     }
 
     /// Writes a message once for each group. Copies of the same message for other sessions may follow.
-    fn send_to_groups(&mut self, groups: &Arc<[FanoutGroup]>, message: &Plain<'_>, counted: Option<usize>) {
+    fn send_to_groups(&mut self, groups: &Arc<[FanoutGroup]>, message: &Plain<'_>, is_counted: bool) {
         if self.open.as_ref().is_some_and(|open| !Arc::ptr_eq(&open.groups, groups)) {
             self.scatter();
         }
@@ -307,7 +308,7 @@ impl Batch {
             }
         });
         self.expected = 0;
-        open.payloads.extend(counted);
+        open.payloads.extend(is_counted.then_some(message.body.payload.len()));
         for (group, Written { chunk, sizes }) in groups.iter().zip(&mut open.written) {
             let bytes = group.template.write_into(chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;

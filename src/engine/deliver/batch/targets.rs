@@ -78,17 +78,18 @@ impl<T, H> Targets<T, H> {
     }
 
     /// Returns a target, and adds it if it is new. `expected` is the capacity in bytes for the first chunk.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(&mut self, to: &Arc<T>, expected: &mut usize) -> Option<&mut Target<T, H>> {
         // Messages in a row go to the same target, or to the same ones in the same order.
-        let next = if self.last + 1 < self.list.len() { self.last + 1 } else { 0 };
         let is_at = |at: usize| self.list.get(at).is_some_and(|target| Arc::ptr_eq(&target.to, to));
         if !is_at(self.last) {
+            let next = if self.last + 1 < self.list.len() { self.last + 1 } else { 0 };
             self.last = if is_at(next) { next } else { self.look_up(to, expected) };
         }
         self.list.get_mut(self.last)
     }
 
+    #[inline(never)]
     fn look_up(&mut self, to: &Arc<T>, expected: &mut usize) -> usize {
         *self.index.entry(Arc::as_ptr(to).addr()).or_insert_with(|| {
             self.list.push(Target::new(to, std::mem::take(expected)));
