@@ -96,6 +96,8 @@ pub struct Config {
     pub mqtt_tls12: bool,
     /// `mqtt_tls12_without_ems`: true if TLS 1.2 there needs no extended master secret.
     pub mqtt_tls12_without_ems: bool,
+    /// `mqtt_record_bytes`: size of the largest TLS record that the broker sends there.
+    pub mqtt_record_bytes: usize,
     /// `stream_ignore_replicas`: true if streams may ask for replicas that the embedded store does not make.
     pub stream_ignore_replicas: bool,
     /// `ops_listen`: metrics and health over HTTP; `None` if `off`.

@@ -129,9 +129,17 @@ def pump(pairs, seconds):
             if not (events := selector.select(SILENCE_SECONDS)):
                 raise SystemExit("the broker has stalled, or has lost messages")
             for key, _ in events:
-                if not (data := read_record(key.fileobj)) and data is not None:
-                    raise ConnectionError("closed by the broker")
-                key.data(data or b"")
+                key.data(read_waiting(key.fileobj))
+
+
+def read_waiting(connection):
+    """Returns all data that has arrived. With one record at a time, the size of a broker's records would decide the size of the bursts."""
+    records = []
+    while data := read_record(connection):
+        records.append(data)
+    if data is not None:
+        raise ConnectionError("closed by the broker")
+    return b"".join(records)
 
 
 def read_record(connection):

@@ -104,11 +104,18 @@ async def small_libraries(fabric):
         await serves(hub, "wolfssl", record_bytes)
         await serves(plant, "mbedtls", record_bytes)
     await plant.stop()
-    await plant.start("GLOCAL_MQTT_TLS12_WITHOUT_EMS=true")
+    # A device that asks for small records gets them, whatever the port's size is.
+    await plant.start("GLOCAL_MQTT_TLS12_WITHOUT_EMS=true", "GLOCAL_MQTT_RECORD_BYTES=16KiB")
     await fabric.settle()
     await plant.await_route("small.reading")
     for record_bytes in (4096, 512):
         await serves(plant, "bearssl", record_bytes)
+    async with relay(plant) as (port, records):
+        reader = await (await Device.open(port, tls_of("acme/press"), 4)).connect()
+        await reader.subscribe("small/state/0", 1)
+        await reader.next()
+        await reader.leave()
+    require(16000 < max(size for _, size in records) <= 16384, f"records with mqtt_record_bytes: {records}")
     await owner.leave()
 
 

@@ -87,8 +87,10 @@ pub const MQTT_LOGGED_TOPIC_BYTES_MAX: usize = 64;
 /// Time that a device has for TLS, and then again for its `CONNECT`, in milliseconds. A small processor needs many seconds for each
 /// signature. A waiting handshake still gives way to a new one when all places are taken.
 pub const MQTT_HANDSHAKE_MS_MAX: u64 = 60_000;
-/// Largest TLS record for a device, in bytes. Many have no larger buffer, and do not say so.
-pub const MQTT_RECORD_BYTES_MAX: usize = 4 * 1024;
+/// Largest TLS record for a device by default, in bytes. Many have no larger buffer, and do not say so.
+pub const MQTT_RECORD_BYTES_DEFAULT: usize = 4 * 1024;
+/// Highest value of `mqtt_record_bytes`: the limit of TLS.
+pub const MQTT_RECORD_BYTES_MAX: usize = 16 * 1024;
 /// Smallest size of records that a device can ask for, in bytes. It is the least of RFC 6066, and bounds the work for each byte.
 pub const MQTT_RECORD_BYTES_MIN: usize = 512;
 

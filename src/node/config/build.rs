@@ -424,6 +424,7 @@ fn assemble(
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
         mqtt_tls12: table.get("mqtt_tls12")?,
         mqtt_tls12_without_ems: table.get("mqtt_tls12_without_ems")?,
+        mqtt_record_bytes: table.integer("mqtt_record_bytes")?,
         stream_ignore_replicas: table.get("stream_ignore_replicas")?,
         nats_ws_allowed_origins: table.get("nats_ws_allowed_origins")?,
         http_allowed_origins: table.get("http_allowed_origins")?,

@@ -4,7 +4,8 @@
 
 use glocal_core::limits::{
     BRIDGE_GRACE_MS_MAX, BUSY_POLL_US_MAX, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, LAME_DUCK_MS_MAX,
-    MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, NATS_TLS_FIRST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, RUNTIME_THREADS_MAX,
+    MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MQTT_RECORD_BYTES_DEFAULT, MQTT_RECORD_BYTES_MAX, NATS_TLS_FIRST_MS_MAX,
+    RATE_BYTES_MAX, RATE_MESSAGES_MAX, RUNTIME_THREADS_MAX,
 };
 use glocal_core::listener::Listener;
 use glocal_settings::units::{MICROSECOND, MILLISECOND};
@@ -225,6 +226,13 @@ pub const KEYS: &[Key] = &[
         FALSE,
         "If true together with `mqtt_tls12`, TLS 1.2 needs no extended master secret (RFC 7627), which BearSSL lacks. \
          [MQTT.md](MQTT.md#tls) has the risk. A change applies to new connections.",
+    ),
+    Key::new(
+        "mqtt_record_bytes",
+        Kind::Size { min: MQTT_RECORD_BYTES_DEFAULT as u64, max: MQTT_RECORD_BYTES_MAX as u64 },
+        Presence::Default("4KiB"),
+        "Size of the largest TLS record that `mqtt_port` sends, in bytes. Larger records make bursts cheaper for the \
+         broker and its subscribers. Raise it only if each device has a buffer of that size, or asks for smaller records.",
     ),
     Key::port(
         Listener::Single,

@@ -192,6 +192,7 @@ const FIXED: &[Compared] = &[
         ],
         |old, new| old.stream_store != new.stream_store,
     ),
+    Compared(&["mqtt_record_bytes"], |old, new| old.mqtt_record_bytes != new.mqtt_record_bytes),
     Compared(&["ready_file"], |old, new| old.ready_file != new.ready_file),
     Compared(&["runtime_threads"], |old, new| old.runtime_threads != new.runtime_threads),
     Compared(&["bridge_threads"], |old, new| old.bridge_threads != new.bridge_threads),

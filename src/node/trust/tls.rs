@@ -18,7 +18,7 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
     BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, INCOMING_TOTAL_BYTES_MAX, KEEP_ALIVE_MS,
-    MQTT_RECORD_BYTES_MAX, NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN,
+    MQTT_RECORD_BYTES_DEFAULT, NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN,
     SEND_WINDOW_BYTES_MAX, SESSION_PING_MS, SESSION_PINGS_MAX, TUNNEL_PACKET_BYTES_MAX,
 };
 use glocal_core::name::{NodeId, TenantId};
@@ -106,6 +106,7 @@ pub(crate) enum OldestTls {
 pub(crate) fn mqtt_server_config(
     trust: &Live<Trust>,
     oldest: OldestTls,
+    record_bytes: usize,
 ) -> Result<Arc<rustls::ServerConfig>, TlsError> {
     let (provider, versions) = match oldest {
         OldestTls::V13 => (provider(), vec![&TLS13]),
@@ -115,7 +116,7 @@ pub(crate) fn mqtt_server_config(
     let mut config = verifying_server(builder, ServerCertificates::new(trust), trust, Expected::Device);
     config.require_ems = oldest != OldestTls::V12WithoutEms;
     // The limit of rustls includes the header of a record, but not the bytes that encryption adds.
-    config.max_fragment_size = Some(MQTT_RECORD_BYTES_MAX - RECORD_CIPHER_BYTES);
+    config.max_fragment_size = Some(record_bytes - RECORD_CIPHER_BYTES);
     Ok(Arc::new(config))
 }
 
@@ -132,7 +133,7 @@ pub fn proxy_server_config(
     let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12])?;
     let mut config =
         builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
-    config.max_fragment_size = Some(MQTT_RECORD_BYTES_MAX - RECORD_CIPHER_BYTES);
+    config.max_fragment_size = Some(MQTT_RECORD_BYTES_DEFAULT - RECORD_CIPHER_BYTES);
     // Without resumption, a device may lack the extended master secret.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

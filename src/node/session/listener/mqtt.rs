@@ -24,7 +24,8 @@ const TCP_PROBE_AFTER: Duration = Duration::from_secs(1_800);
 
 /// Accepts MQTT clients until the shutdown begins.
 pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Handshakes) -> Result<(), TlsError> {
-    let acceptor = |oldest| mqtt_server_config(&context.trust, oldest).map(TlsAcceptor::from);
+    let record_bytes = context.config().mqtt_record_bytes;
+    let acceptor = |oldest| mqtt_server_config(&context.trust, oldest, record_bytes).map(TlsAcceptor::from);
     let strict = acceptor(OldestTls::V13)?;
     let with_tls12 = acceptor(OldestTls::V12)?;
     let without_ems = acceptor(OldestTls::V12WithoutEms)?;
@@ -51,5 +52,6 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let parked_sessions = Arc::clone(&context.clients.parking.parked_sessions);
     let machine =
         MqttSession::new(Arc::clone(&context.shared), parked_sessions, principal, rand_u64(), Some(place.remote()));
-    device::run(context, SmallRecords::new(stream), machine, chain, place).await;
+    let stream = SmallRecords::new(stream, context.config().mqtt_record_bytes);
+    device::run(context, stream, machine, chain, place).await;
 }

@@ -114,14 +114,14 @@ fn only_mqtt_can_allow_tls_1_2_and_it_checks_the_certificate_in_each_handshake()
         http_server_config,
         enrolment_server_config,
         tunnel_server_config,
-        |trust: &_| mqtt_server_config(trust, OldestTls::V13),
+        |trust: &_| mqtt_server_config(trust, OldestTls::V13, 4096),
     ];
     for config in strict {
         let error = handshake(&client, &config(&trust).unwrap()).server_error;
         assert!(matches!(error, Some(rustls::Error::PeerIncompatible(_))), "{error:?}");
     }
 
-    let server = mqtt_server_config(&trust, OldestTls::V12).unwrap();
+    let server = mqtt_server_config(&trust, OldestTls::V12, 4096).unwrap();
     assert!(server.require_ems);
     for _ in 0..2 {
         let outcome = handshake(&client, &server);

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use glocal_core::limits::{MQTT_RECORD_BYTES_MAX, MQTT_RECORD_BYTES_MIN};
+use glocal_core::limits::MQTT_RECORD_BYTES_MIN;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::read_ahead::Transport;
@@ -25,8 +25,9 @@ pub(super) struct SmallRecords {
 }
 
 impl SmallRecords {
-    pub(super) fn new(stream: TlsStream) -> Self {
-        let asked = stream.get_ref().0.asked_record_bytes().filter(|bytes| *bytes < MQTT_RECORD_BYTES_MAX);
+    /// `port_bytes` is the size of the port's records.
+    pub(super) fn new(stream: TlsStream, port_bytes: usize) -> Self {
+        let asked = stream.get_ref().0.asked_record_bytes().filter(|bytes| *bytes < port_bytes);
         let data_bytes_max = asked.map(|bytes| bytes.max(MQTT_RECORD_BYTES_MIN) - HEADER_BYTES - RECORD_CIPHER_BYTES);
         Self { stream, data_bytes_max }
     }
