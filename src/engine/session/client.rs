@@ -370,9 +370,6 @@ impl Client {
         let whole = || Message { headers, payload, seq, ..resolution.pattern(&self.sender, shared.incarnation()) };
         let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
         self.accepted.add(tenant, class, payload.len(), is_wanted);
-        if !prepared.is_counted {
-            self.accepted.exempt(payload);
-        }
         resolution.note_withheld(now);
         if !effects.batch.finished.is_empty() {
             effects.end_finished();

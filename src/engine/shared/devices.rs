@@ -142,8 +142,7 @@ impl Devices {
             self.commits.answer(session, ticket, outcome);
             return true;
         }
-        let session = self.table.lock().sessions.get(&session).cloned();
-        if let Some(session) = session.filter(|session| session.principal().tenant() == tenant.id()) {
+        if let Some(session) = self.session(session).filter(|session| session.principal().tenant() == tenant.id()) {
             session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
         }
         true
@@ -155,18 +154,21 @@ impl Devices {
         if let Some(Asked::Ticket(ticket)) = Asked::parse(key) {
             return self.commits.answer(session, ticket, Outcome::Queued);
         }
-        let session = self.table.lock().sessions.get(&session).cloned();
-        if let Some(session) = session {
+        if let Some(session) = self.session(session) {
             session.note(Note::Queued { key: key.into(), queued });
         }
     }
 
     /// Passes an event of a session store to its session, unless that has ended.
     pub(crate) fn tell(&self, attachment: Attachment, event: Event) {
-        let session = self.table.lock().sessions.get(&attachment.session).cloned();
-        if let Some(session) = session {
+        if let Some(session) = self.session(attachment.session) {
             session.note(Note::Store(attachment.attempt, event));
         }
+    }
+
+    /// Returns a session without holding the table's lock.
+    fn session(&self, id: u64) -> Option<Arc<SessionHandle>> {
+        self.table.lock().sessions.get(&id).cloned()
     }
 
     /// Makes the sessions of some tenants look at their session store.

@@ -8,7 +8,7 @@ use std::path::Path;
 use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Home};
 use glocal_core::limits::{
     AGENT_RULES_MAX, CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT,
-    MEMORY_BYTES_MAX, NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
+    MEMORY_BYTES_MAX, NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, REVOCATIONS_MAX,
     SERIAL_BYTES_MAX, TENANT_MEMORY_BYTES_MIN, TENANT_WEIGHT_MAX, TENANTS_MAX,
 };
 use glocal_core::name::{Class, Label, NodeId, TenantId};
@@ -101,7 +101,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
         edges: read_edges(root, &nodes, &tenants),
         grants: read_grants(root, &known, source),
         rules: read_tenant_rules(root, &regions, &known, source),
-        revocations: each(root, "revocation", TENANTS_MAX, |table| {
+        revocations: each(root, "revocation", REVOCATIONS_MAX, |table| {
             read_revocation(table, operator.as_ref().map(|o| &o.value), &regions, &known)
         }),
         fabric: fabric?.value,

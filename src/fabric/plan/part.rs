@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use glocal_core::access::bundle::{AgentRule, Revocation, SectionDigest, TenantAnswer, TenantPart};
-use glocal_core::limits::{AGENT_RULES_MAX, TENANTS_MAX};
+use glocal_core::limits::{AGENT_RULES_MAX, GRANTS_MAX, REVOCATIONS_MAX};
 use glocal_core::name::Label;
 use glocal_core::text::{hex, parse_hex};
 use glocal_settings::{ConfigErrors, Problem, Reader};
@@ -72,10 +72,10 @@ fn read_part(root: &Reader<'_>) -> TenantPart {
     TenantPart {
         owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
         rules: rules.into_iter().chain(closing).flatten().collect(),
-        grants: each(root, "grant", TENANTS_MAX, |table| {
+        grants: each(root, "grant", GRANTS_MAX, |table| {
             read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, PlanOrigin::New)
         }),
-        revocations: each(root, "revocation", TENANTS_MAX, |table| {
+        revocations: each(root, "revocation", REVOCATIONS_MAX, |table| {
             let region = label(table, "region", true);
             let agent = label(table, "agent", false);
             let before = table.required_time("before");

@@ -88,7 +88,7 @@ pub(crate) struct Prepared {
     /// True if another broker has subscribers that are not observers.
     is_wanted_elsewhere: bool,
     /// True if the messages count in the usage.
-    pub(crate) is_counted: bool,
+    is_counted: bool,
     /// Work for the subscriptions after the first one of each copy, as a number of bytes.
     named_work_bytes: usize,
 }

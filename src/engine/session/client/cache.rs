@@ -166,6 +166,10 @@ impl Resolution {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());
+        // Only the general path takes a publish out of the usage.
+        if !pattern.is_counted() {
+            return None;
+        }
         let sessions = sessions.iter().filter(|target| own.echo() || target.session.id() != own.id());
         let mut prepared = Prepared::new(sessions, &pattern)?;
         for edge in edges {
