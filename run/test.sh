@@ -15,7 +15,7 @@ Runs these steps, and stops after the first that fails:
   scripts      run/tests/*.sh with real brokers, four or five at a time, and beside them the examples in the documentation
 
   --quick      leaves out the scripts
-  --complete   leaves nothing out: also runs the sweeps and the second suites that this script lists, and fails at once if the machine
+  --complete   leaves nothing out: also runs the sweeps, second modules and second suites that this script lists, and fails at once if the machine
                lacks something. Without it, the tests that need what is missing are left out and listed.
 
 .ci/run runs --complete and the linters.
@@ -125,7 +125,7 @@ start_downloads() {
 
 doc_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet; }
 
-# These take 4 to 14 s of a core each, because they sweep a range or fill up a limit. Only --complete runs them. Their features also
+# These take 4 to 30 s of a core each, because they sweep a range or fill up a limit. Only --complete runs them. Their features also
 # have shorter tests.
 SWEEPS=(
     backlogged_tenants_share_by_weight a_lane_that_announced_too_much_forgets_and_goes_on
@@ -133,6 +133,16 @@ SWEEPS=(
     a_node_numbers_a_bounded_number_of_tenants one_publish_crosses_each_edge_of_a_hundred_brokers_once
     promises_hold_for_as_many_more copies_keep_their_guarantees_for_many_seeds a_full_session_gets_an_error_and_keeps_its_subscriptions
     over_ten_seconds_shares_follow_the_weights_for_all_sizes_and_numbers a_large_operation_takes_its_own_size_and_one_read
+    displaced_by_a_query_are_counted no_changed_bit_changes_what_is_delivered lanes_that_announce_much_together
+    announces_more_subjects_than_a_client_may many_filters_come_are_found_and_go announced_handles_of_all_lanes
+    _for_many_seeds session_model:: names_within_their_shares_lose_nothing
+)
+# Tests with real brokers or databases that wait for faults and timers. Only --complete runs them. Their features also have tests
+# without I/O, and the commands in their guides.
+SECOND_MODULES=(
+    joining:: sites::{buckets,cell,commands,edges,store}:: stream_store:: bench_cli:: tests::postgres at_the_time_of_the_sample
+    mesh_{buckets,cases,cut,cut_off,half_dead,hostile_interest,incarnations,memory,own_ca,renewal,resign,slow}::
+    mesh_{strangers,stream_commands,tenant,timing,tunnels}::
 )
 # The tests of these crates have no sockets and no short deadlines, so they pass at a low priority.
 COMPUTING='package(glocal-core) | package(glocal-wire) | package(glocal-engine) | package(glocal-stream) | package(glocal-sim)'
@@ -148,7 +158,7 @@ computing_tests() {
 
 tests() {
     local filterset='all()' name
-    $COMPLETE || for name in "${SWEEPS[@]}"; do SKIPPED+=(--skip "$name"); done
+    $COMPLETE || for name in "${SWEEPS[@]}" "${SECOND_MODULES[@]}"; do SKIPPED+=(--skip "$name"); done
     can_run 'the commands and charts in the documents' python curl jq mosquitto || SKIPPED+=(--skip documents_show_the_real_output --skip charts_show_their_figures)
     can_run "systemd's check of the service" systemd-analyze || SKIPPED+=(--skip systemd_accepts_the_unit)
     can_run 'the store of a cell' postgres || SKIPPED+=(--skip on_postgres)
@@ -198,17 +208,16 @@ LONG_ONLY=(isolation_matrix_test federation_ring_test dedicated_bridge_test nats
     memory_limit_test lifetimes_test streams_soak cross_global_test strict_mode_test)
 # Second suites of a feature. Only --complete runs them.
 SECOND_SUITES=(
-    enrolment_test                    # beside join_test, and the module 'joining' of tests/it
-    nats_streams_test                 # beside streams_differential_test and examples_test
-    nats_workers_test                 # beside the same
-    mqtt_judge_test                   # beside mqtt_test
-    cell_commands_test lone_cell_test # beside cell_test
-    sites_differential_test           # beside sites_test, and the module 'sites'
-    buckets_test                      # beside the module 'mesh_buckets'
-    http_test                         # beside the tests of glocal-http, and the commands in HTTP.md
-    recovery_test                     # beside the commands in RECOVERY.md, and the module 'joining'
-    services_test                     # beside the commands in SERVICES.md, and the module 'isolation_matrix'
-    sealed_tenant_test                # beside the commands in SEALING.md, and the simulator
+    enrolment_test                                        # beside join_test
+    nats_{clients,streams,workers}_test                   # beside examples_test, and the module 'mesh_streams'
+    {sites,streams}_differential_test interference_test   # beside sites_test, atomic_test and the module 'isolation_matrix'
+    mqtt_{judge,model}_test                               # beside mqtt_test
+    cell_commands_test lone_cell_test                     # beside cell_test
+    one_way_loss_test                                     # beside federation_failover_test
+    released_names_test                                   # beside the module 'samples'
+    {migrate,on_call,page}_test                           # beside the tests of their crates
+    # Beside the commands in their guides:
+    {buckets,forward,http,recovery,routine,sealed_tenant,services}_test
 )
 # The longest scripts start first, so that the run does not end with one of them alone.
 LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test
@@ -243,7 +252,7 @@ step downloads finish_jobs
 step tests tests
 if $QUICK; then step background finish_jobs; else step scripts scripts; fi
 report
-$COMPLETE || printf '\n--complete also runs %d sweeps and %d second suites.\n' "${#SWEEPS[@]}" "${#SECOND_SUITES[@]}"
+$COMPLETE || printf '\n--complete also runs the sweeps, %d second modules and %d second suites.\n' "${#SECOND_MODULES[@]}" "${#SECOND_SUITES[@]}"
 if [ ${#LEFT_OUT[@]} -eq 0 ]; then
     printf '\nsteps: %d passed, 0 failed\n' "$STEPS"
 else

@@ -25,7 +25,7 @@ BLOCK = re.compile(r"(?P<head><!-- keep: (?P<keep>.*) -->\n```text\n\$ (?P<comma
 FAULT = re.compile(r"^(FAIL|error:|Traceback).*", re.MULTILINE)
 
 EXAMPLES = """examples:
-  run/bench/figures.py                   everything; needs root and an idle machine, and takes 70 minutes after the builds
+  run/bench/figures.py                   everything; needs root and an idle machine, and takes an hour after the builds
   run/bench/figures.py --only mqtt.sh    the commands that have this text
   run/bench/figures.py --saved           writes the last outputs again, after a change of a pattern
 
