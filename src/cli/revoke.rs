@@ -118,8 +118,9 @@ fn revocations_of(control: &Control, holders: &[Holder]) -> anyhow::Result<Vec<R
         if let Revocation::IssuedBefore { before, .. } = revocation
             && before.0 > now().0 + 1
         {
-            let text =
-                format!("a certificate of {holder} is newer than this clock, so the name is revoked until {before}");
+            let text = format!(
+                "a certificate of {holder} is newer than this clock, so the name gets no new one until {before}"
+            );
             complain("warning", &text);
         }
     }

@@ -211,7 +211,7 @@ fn warn_of_later_ends(tenant: &TenantId, added: &[Revocation], answer: &TenantAn
         if asked.get(&name).is_some_and(|asked| end > *asked) {
             complain(
                 "warning",
-                &format!("a certificate of {name} is newer than this clock, so the name is revoked until {end}"),
+                &format!("a certificate of {name} is newer than this clock, so the name gets no new one until {end}"),
             );
         }
     }

@@ -160,6 +160,10 @@ impl Issuer<'_> {
                 return forbidden(format!("{holder} is an administrator, and needs a token of its own"));
             }
             let revoked = self.bundle.revoked_before(tenant, place.region(), name, false);
+            // A new token would not help, and the check says until when. A usual revocation ends with the present second.
+            if revoked.is_some_and(|before| before.0 > self.now.0 + 1) {
+                self.check(&holder)?;
+            }
             if revoked.is_some_and(|before| terms.created < before.0) {
                 return forbidden(format!("{holder} was revoked after the token was made; ask for a new one"));
             }

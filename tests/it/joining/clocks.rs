@@ -81,13 +81,17 @@ fn an_administrator_revokes_a_certificate_that_begins_in_the_future() {
     let revoked = eventually_blocking("the revocation", || {
         Some(hub.machine.command(&revoke).output().unwrap()).filter(|output| output.status.success())
     });
+    let [list, out] = ["list.csv", "devices"].map(|name| hub.machine.path(name).display().to_string());
+    std::fs::write(&list, "name\npress\n").unwrap();
+    let refusal = hub.machine.remarks(1, &["enrol", "acme/hq", &list, "--out", &out]);
+    assert!(refusal.contains("wait until then, or use another name"), "{refusal}");
     set_day(3);
     eventually_blocking("the other client", || {
         honest.command(&["whoami"]).output().unwrap().status.success().then_some(())
     });
     assert!(thief.remarks(1, &["renew", "--force"]).contains("revoked"));
     assert!(!thief.command(&["whoami"]).output().unwrap().status.success());
-    assert!(String::from_utf8_lossy(&revoked.stderr).contains("the name is revoked until"), "{revoked:?}");
+    assert!(String::from_utf8_lossy(&revoked.stderr).contains("the name gets no new one until"), "{revoked:?}");
 }
 
 #[test]
