@@ -235,7 +235,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     });
     let service = hyper::service::service_fn(|request| {
         let answered = answer(Arc::clone(&controller), Arc::clone(&peer), request);
-        async { Ok::<_, std::convert::Infallible>(answered.await) }
+        async { Ok::<_, std::convert::Infallible>(dated(answered.await)) }
     });
     let mut builder = http1::Builder::new();
     builder.keep_alive(false).max_buf_size(ENROLL_HEAD_BYTES_MAX);
@@ -250,6 +250,15 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         }
         Ok(Some(Err(_))) | Err(_) => controller.context.controller.enrolment.refused.add(1),
     }
+}
+
+/// Adds the header `Date`, with which a joining machine compares its clock. The date that hyper would add never goes back, so after
+/// a clock was ahead, nobody could join until a restart.
+fn dated(mut response: Response) -> Response {
+    if let Ok(date) = httpdate::fmt_http_date(std::time::SystemTime::now()).try_into() {
+        response.headers_mut().insert(hyper::header::DATE, date);
+    }
+    response
 }
 
 async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<Incoming>) -> Response {
