@@ -118,10 +118,7 @@ fn revocations_of(control: &Control, holders: &[Holder]) -> anyhow::Result<Vec<R
         if let Revocation::IssuedBefore { before, .. } = revocation
             && before.0 > now().0 + 1
         {
-            let text = format!(
-                "a certificate of {holder} is newer than this clock, so the name gets no new one until {before}"
-            );
-            complain("warning", &text);
+            tenant::warn_of_wait(&holder.to_string(), *before);
         }
     }
     Ok(revocations)

@@ -10,6 +10,7 @@ use glocal_client::ConnectOptions;
 use glocal_core::access::bundle::{AgentRule, Revocation, TenantAnswer, TenantChange};
 use glocal_core::name::TenantId;
 use glocal_core::text::hex;
+use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::plan::render_part;
 use serde_json::json;
@@ -209,10 +210,13 @@ fn warn_of_later_ends(tenant: &TenantId, added: &[Revocation], answer: &TenantAn
     let asked: BTreeMap<_, _> = added.iter().filter_map(parts).collect();
     for (name, end) in answer.revocations().filter_map(parts) {
         if asked.get(&name).is_some_and(|asked| end > *asked) {
-            complain(
-                "warning",
-                &format!("a certificate of {name} is newer than this clock, so the name gets no new one until {end}"),
-            );
+            warn_of_wait(&name, end);
         }
     }
+}
+
+/// Warns that the revocation of a name reaches into the future.
+pub(super) fn warn_of_wait(name: &str, end: UnixTime) {
+    let text = format!("a certificate of {name} is newer than this clock, so the name gets no new one until {end}");
+    complain("warning", &text);
 }

@@ -6,6 +6,7 @@
 //! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which the agent has got
 //! last. So a list of all agents decodes no certificate. Readers of PEM skip the line, and files of 0.6.0 lack it.
 
+use std::collections::BTreeSet;
 use std::fs::{DirEntry, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -158,14 +159,20 @@ pub(crate) fn noted(directory: &Directory, tenant: &TenantId, region: &Label) ->
     entries.into_iter().flatten().flatten().filter_map(agent).map(|name| NodeId::new(region.clone(), name)).collect()
 }
 
-/// Returns the agents of a region that have [`leaves`].
-pub(super) fn known(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
+/// Returns the agents of these regions that have [`leaves`]. It lists the tenant's planned agents once, however many regions there are.
+pub(super) fn known(directory: &Directory, tenant: &TenantId, regions: &BTreeSet<&Label>) -> BTreeSet<NodeId> {
+    if regions.is_empty() {
+        return BTreeSet::new();
+    }
+    let place_of = |entry: DirEntry| {
+        let file = entry.file_name();
+        let (name, region) = file.to_str()?.strip_suffix(".pem")?.split_once('@')?;
+        Some(NodeId::new(Label::parse(region).ok()?, Label::parse(name).ok()?))
+    };
     let entries = std::fs::read_dir(directory.path(format!("agents/{tenant}")));
-    let ending = format!("@{region}.pem");
-    let agent = |entry: DirEntry| Label::parse(entry.file_name().to_str()?.strip_suffix(&ending)?).ok();
-    let planned = entries.into_iter().flatten().flatten().filter_map(agent);
-    let mut known = noted(directory, tenant, region);
-    known.extend(planned.map(|name| NodeId::new(region.clone(), name)));
+    let planned = entries.into_iter().flatten().flatten().filter_map(place_of);
+    let mut known: BTreeSet<_> = planned.filter(|place| regions.contains(place.region())).collect();
+    known.extend(regions.iter().flat_map(|region| noted(directory, tenant, region)));
     known
 }
 

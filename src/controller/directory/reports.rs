@@ -216,8 +216,8 @@ fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<Te
 }
 
 impl Records for Directory {
-    fn missed_by(&self, tenant: &TenantId, revocation: &Revocation, now: UnixTime) -> Vec<Revocation> {
-        Self::missed_by(self, tenant, revocation, now)
+    fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation> {
+        Self::missed_by(self, tenant, revocations, now)
     }
 
     fn removals(&self) -> std::collections::BTreeMap<String, UnixTime> {

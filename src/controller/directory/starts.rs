@@ -3,6 +3,8 @@
 //! A revocation covers the certificates that *begin* before its date. One that was issued while the controller's clock was ahead begins
 //! later, and so does a recent one if the revoker's clock is behind.
 
+use std::collections::BTreeMap;
+
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -29,15 +31,24 @@ impl Directory {
         leaves.iter().map(|leaf| leaf.name().not_before).max()
     }
 
-    /// Returns a revocation for each agent that `revocation` names, but of which it misses a known certificate.
-    pub(crate) fn missed_by(&self, tenant: &TenantId, revocation: &Revocation, now: UnixTime) -> Vec<Revocation> {
-        let Revocation::IssuedBefore { region, agent, before } = revocation else { return Vec::new() };
-        let named = match agent {
-            Some(agent) => vec![NodeId::new(region.clone(), agent.clone())],
-            None => agents::known(self, tenant, region),
-        };
+    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It reads the files of
+    /// each agent once.
+    pub fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation> {
+        let mut region_ends = BTreeMap::new();
+        let mut agent_ends = BTreeMap::new();
+        for revocation in revocations {
+            let Revocation::IssuedBefore { region, agent, before } = revocation else { continue };
+            let end = match agent {
+                Some(agent) => agent_ends.entry(NodeId::new(region.clone(), agent.clone())).or_insert(*before),
+                None => region_ends.entry(region).or_insert(*before),
+            };
+            *end = (*end).max(*before);
+        }
+        let mut named = agents::known(self, tenant, &region_ends.keys().copied().collect());
+        named.extend(agent_ends.keys().cloned());
         let further = |place: &NodeId| {
-            let start = self.latest_start(tenant, place).filter(|start| start >= before)?;
+            let end = agent_ends.get(place).max(region_ends.get(place.region()))?;
+            let start = self.latest_start(tenant, place).filter(|start| start >= end)?;
             Some(revocation_of(place, Some(start), now))
         };
         named.iter().filter_map(further).collect()
@@ -50,10 +61,9 @@ impl Directory {
         for tenant in new.tenants.iter().filter(|tenant| old.tenant(tenant.id.as_str()).is_none()) {
             let Some(&before) = removed.times().get(tenant.id.as_str()) else { continue };
             // The tenant may get its other regions back later.
-            let wholes =
-                new.regions.iter().cloned().map(|region| Revocation::IssuedBefore { region, agent: None, before });
-            let of_agents = wholes.flat_map(|whole| self.missed_by(&tenant.id, &whole, now));
-            missed.of_agents.insert(tenant.id.clone(), of_agents.collect());
+            let whole = |region| Revocation::IssuedBefore { region, agent: None, before };
+            let wholes: Vec<_> = new.regions.iter().cloned().map(whole).collect();
+            missed.of_agents.insert(tenant.id.clone(), self.missed_by(&tenant.id, &wholes, now));
         }
         for node in new.nodes.iter().filter(|node| old.node(&node.id).is_none()) {
             let Some(before) = removed.times().get(&node.id.to_string()) else { continue };

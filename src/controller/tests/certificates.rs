@@ -215,7 +215,9 @@ fn a_revocation_of_a_region_is_completed_only_for_the_names_that_it_misses() {
     let ahead = fabric.renew(70 * DAY, &first, &own).unwrap();
     fabric.renew(0, &ahead, &own).unwrap();
     let whole = Revocation::IssuedBefore { region: label("hq"), agent: None, before: UnixTime(now().0 + 1) };
-    let further = fabric.directory.missed_by(&id("acme"), &whole, now());
+    let again = Revocation::IssuedBefore { region: label("hq"), agent: Some(label("press")), before: now() };
+    let invented = Revocation::IssuedBefore { region: label("nowhere"), agent: None, before: now() };
+    let further = fabric.directory.missed_by(&id("acme"), &[whole, again, invented], now());
     let issuer = pki::key_id(&ahead.certificates()[1]).unwrap();
     assert!(matches!(&further[..], [only] if only.covers(ahead.name(), issuer)), "{further:?}");
 }

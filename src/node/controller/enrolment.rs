@@ -25,8 +25,8 @@ pub trait Records: fmt::Debug + Send + Sync {
     /// The reason why that is not known.
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
 
-    /// Returns a revocation for each agent that `revocation` names, but of which it misses a known certificate. It reads files.
-    fn missed_by(&self, tenant: &TenantId, revocation: &Revocation, now: UnixTime) -> Vec<Revocation>;
+    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It reads files.
+    fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation>;
 
     /// Returns the time at which each tenant was last removed. It reads a file.
     fn removals(&self) -> BTreeMap<String, UnixTime>;

@@ -82,16 +82,18 @@ fn revocations(control: &Control, plan: &Plan, region: &Label) -> anyhow::Result
     control.decide(|issuer| {
         let mut revocations = Revocations::default();
         for tenant in plan.tenants.iter().filter(|tenant| tenant.regions.contains(region)) {
-            let clients = issuer.clients(Some(&tenant.id))?;
-            let holders = clients.iter().filter_map(|client| Holder::agent(&client.name).ok());
-            let mut all: Vec<_> =
-                holders.filter(|one| one.place().region() == region).map(|one| issuer.revocation_of(&one)).collect();
-            // A revocation of the whole region would also hit each certificate that names no region.
-            if !tenant.has_own_ca() {
+            // With an own CA, a revocation of the whole region would also hit each certificate that names no region.
+            let all = if tenant.has_own_ca() {
+                let clients = issuer.clients(Some(&tenant.id))?;
+                let holders = clients.iter().filter_map(|client| Holder::agent(&client.name).ok());
+                holders.filter(|one| one.place().region() == region).map(|one| issuer.revocation_of(&one)).collect()
+            } else {
                 let before = UnixTime(now().0 + 1);
-                all.retain(|one| matches!(one, Revocation::IssuedBefore { before: later, .. } if *later > before));
-                all.push(Revocation::IssuedBefore { region: region.clone(), agent: None, before });
-            }
+                let whole = [Revocation::IssuedBefore { region: region.clone(), agent: None, before }];
+                let mut all = control.directory.missed_by(&tenant.id, &whole, now());
+                all.extend(whole);
+                all
+            };
             revocations.of_agents.insert(tenant.id.clone(), all);
         }
         Ok(revocations)

@@ -13,6 +13,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
 use crate::context::Context;
+use crate::controller::enrolment::Records;
 use crate::reloader::resigner::Waiting;
 use crate::trust::unix_now;
 
@@ -91,10 +92,8 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
     if context.config().controller.is_none() {
         return Ok(());
     }
-    let (context, tenant) = (context.clone(), tenant.clone());
-    let search = move || context.controller.enrolment.records.get().map(|records| records.without_fleets(&tenant));
-    let found = tokio::task::spawn_blocking(search).await.ok().flatten();
-    match found.ok_or(NO_CONTROLLER)?? {
+    let tenant = tenant.clone();
+    match search_records(context, move |records| records.without_fleets(&tenant)).await?? {
         None => Ok(()),
         Some(broker) => Err(format!(
             "{broker} has not reported that its release knows rules for fleets; ask the operator to upgrade it"
@@ -111,12 +110,18 @@ async fn missed_by(
     if revocations.is_empty() || context.config().controller.is_none() {
         return Ok(Vec::new());
     }
-    let (context, tenant) = (context.clone(), tenant.clone());
-    let search = move || {
-        let records = context.controller.enrolment.records.get()?;
-        Some(revocations.iter().flat_map(|one| records.missed_by(&tenant, one, unix_now())).collect())
-    };
-    let found = tokio::task::spawn_blocking(search).await.ok().flatten();
+    let tenant = tenant.clone();
+    search_records(context, move |records| records.missed_by(&tenant, &revocations, unix_now())).await
+}
+
+/// Reads the controller's files on a thread that may block.
+async fn search_records<T: Send + 'static>(
+    context: &Context,
+    search: impl FnOnce(&dyn Records) -> T + Send + 'static,
+) -> Result<T, String> {
+    let context = context.clone();
+    let work = move || context.controller.enrolment.records.get().map(|records| search(&**records));
+    let found = tokio::task::spawn_blocking(work).await.ok().flatten();
     found.ok_or_else(|| NO_CONTROLLER.to_owned())
 }
 
@@ -138,6 +143,7 @@ async fn submit(
         .take(TENANT_CHANGE_SECONDS, now);
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
+    let searches_region = until_now.iter().any(|one| matches!(one, Revocation::IssuedBefore { agent: None, .. }));
     let further = missed_by(context, sender.tenant(), until_now).await?;
     let (done, result) = oneshot::channel();
     administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, further, done });
@@ -145,8 +151,9 @@ async fn submit(
         () = context.stop.cancelled() => Err("the broker that signs the rules is stopping".to_owned()),
         result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),
     };
-    // Only changes that take effect count towards the tenant's rate.
+    // A refused change is free, unless it has made the controller read the certificates of a whole region.
     if result.is_err()
+        && !searches_region
         && let Some(rate) = administration.rates.lock().get_mut(sender.tenant())
     {
         rate.refund(TENANT_CHANGE_SECONDS);
