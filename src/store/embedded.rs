@@ -38,6 +38,7 @@ use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
 pub(crate) use self::values::UnlinkedValues;
 use crate::StoreError;
+use crate::courtesy::Courtesy;
 use crate::disk::{self, Disk, DiskUse};
 use crate::edit::Edits;
 use crate::embedded::snapshot::{Snapshot, View, damaged};
@@ -190,6 +191,10 @@ impl Embedded {
     pub(crate) const fn with_cache(mut self, cache_bytes: usize) -> Self {
         self.cache_bytes = cache_bytes;
         self
+    }
+
+    pub(crate) fn courtesy(&self) -> &Courtesy {
+        &self.signals.courtesy
     }
 
     /// Returns an error if the store must be opened.

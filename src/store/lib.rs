@@ -10,6 +10,7 @@
 //! | `postgres` | the database of a cell: lease, takeover, commits and reads |
 //! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
 //! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint: in memory, on the disk, and whether they pile up |
+//! | `courtesy` | pauses of a checkpoint, which give the processor to small tenants |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
 //! | `address`, `page`, `tree` | keys and pages of redb's file, and walks through them |
 //! | `verified`, `page_copies`, `quarantine`, `bookkeeping` | damage in redb: checksums, copies of shared pages, changes that a page cannot take, and redb's own tables |
@@ -20,6 +21,7 @@ mod address;
 mod archive;
 mod backend;
 mod bookkeeping;
+mod courtesy;
 mod disk;
 mod edit;
 mod embedded;

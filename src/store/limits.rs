@@ -23,6 +23,12 @@ pub(crate) const COMPACTION_READS_MAX: usize = 8;
 pub(crate) const FREED_BYTES_MAX: u64 = 1024 * 1024;
 /// Amount by which the thread of checkpoints has a lower priority than the others. It then gets a quarter of a shared core.
 pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
+/// Time for which a checkpoint works before it [yields](crate::courtesy), in microseconds: as long as the turn of a session.
+pub(crate) const CHECKPOINT_SLICE_US: u64 = 200;
+/// Time that one checkpoint may lose by yielding, in microseconds. A flood fills the next memtable sooner.
+pub(crate) const CHECKPOINT_YIELD_US_MAX: u64 = 200_000;
+/// Part of it that is left when the store falls behind, in microseconds. The room for small tenants lasts several times as long.
+pub(crate) const BEHIND_YIELD_US_MAX: u64 = 30_000;
 /// Number of damaged pages from which each further one quarantines a whole space. Each checkpoint reads their margins.
 pub(crate) const QUARANTINED_PAGES_MAX: usize = 1024;
 /// Number of leaves on each side of a damaged page whose rows are not deleted, at first.

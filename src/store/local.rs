@@ -157,6 +157,13 @@ impl Local {
         self.encrypted.tables.lag().is_behind()
     }
 
+    /// Says if small tenants share the store with a flood, without I/O. Checkpoints then yield the processor to them.
+    pub fn set_shared(&self, is_shared: bool) {
+        if let Some(files) = self.encrypted.tables.embedded() {
+            files.courtesy().set_shared(is_shared);
+        }
+    }
+
     /// Waits until the store has caught up. It may be behind again when this returns.
     pub async fn caught_up(&self) {
         self.encrypted.tables.lag().caught_up().await;

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
+use crate::courtesy::Courtesy;
+
 /// State of the transactions, as their writer tells it.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
@@ -21,6 +23,7 @@ pub(crate) struct Signals {
     pub(crate) has_two_phases: AtomicBool,
     /// True after a failed transaction.
     pub(crate) has_failed: AtomicBool,
+    pub(crate) courtesy: Courtesy,
 }
 
 #[derive(Debug)]
@@ -77,6 +80,7 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check()?;
+        self.signals.courtesy.pause();
         if offset > 0 {
             return self.file.write(offset, data);
         }

@@ -258,6 +258,12 @@ impl Home {
         }
     }
 
+    /// Returns true if tenants with little work have lately shared the home with a backlog.
+    #[must_use]
+    pub fn is_shared(&self, now: Time) -> bool {
+        now < self.shared_until
+    }
+
     /// Adds an operation to the queue of its tenant.
     pub fn offer(&mut self, tenant: TenantKey, operation: Operation) {
         let polled_at = self.polled_at;
@@ -509,7 +515,7 @@ impl Home {
 
     /// Gives turns to the other tenants, by their weights.
     fn serve_backlogs(&mut self, now: Now) {
-        let is_shared = now.time < self.shared_until;
+        let is_shared = self.is_shared(now.time);
         self.tracks.backlog.next.is_short = is_shared;
         let mut left = if is_shared { HOME_SHARED_TURN_BYTES_MAX } else { HOME_TURN_BYTES_MAX };
         while !self.tracks.backlog.next.is_full()
@@ -529,6 +535,9 @@ impl Home {
 
     /// Lets a tenant make steps for one quantum. Returns `None` if it cannot use its rows now.
     fn turn(&mut self, tenant: TenantKey, track: Track, now: Now) -> Option<Spent> {
+        if self.rests_until(tenant, now.time).is_some() {
+            return None;
+        }
         let member = self.members.get_mut(&tenant)?;
         member.keeper.is_full = self.is_full;
         let Access::Owned(term) = member.access else { return None };
@@ -556,7 +565,15 @@ impl Home {
                 }
             }
         }
-        Some(Spent { weight: member.weight, cost: cycle.cost - began })
+        let cost = cycle.cost - began;
+        member.changes_cost += cost;
+        Some(Spent { weight: member.weight, cost })
+    }
+
+    /// Returns the latest end of a tenant's [rest](cycle), or `None` if it does not rest.
+    fn rests_until(&self, tenant: TenantKey, now: Time) -> Option<Time> {
+        let end = self.tracks.rest_end(tenant).filter(|end| *end > now)?;
+        self.members.get(&tenant)?.has_short_queue().then_some(end)
     }
 
     /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
@@ -564,6 +581,7 @@ impl Home {
         let running = self.tracks.running(tenant);
         let is_running = running.is_some();
         let is_slow = self.tracks.is_slow(now);
+        let rests_until = self.rests_until(tenant, now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
         if member.refusal.is_some() {
             send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
@@ -576,6 +594,9 @@ impl Home {
         pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
 
         member.changed_at = member.keeper.has_changes().then(|| member.changed_at.unwrap_or(now));
+        if member.changed_at.is_none() {
+            member.changes_cost = 0;
+        }
         if may_answer(member, running, self.is_leaving, now) {
             member.decided = Vec::new();
             member.unsent.remove(&member.keeper.output.answers);
@@ -602,6 +623,7 @@ impl Home {
                 self.asked.insert(tenant);
                 self.actions.push(Action::Own(tenant));
             }
+            Access::Owned(_) if rests_until.is_some() => next = rests_until,
             Access::Owned(_) if !member.has_turn && !self.throttle.holds(tenant) && !member.is_held() => {
                 match member.wakes_at() {
                     Some(time) if time <= now => {
@@ -623,7 +645,8 @@ impl Home {
     fn commit_at(&self, track: Track) -> Option<Time> {
         let next = &self.tracks.of(track).next;
         let due = next.due.filter(|_| self.tracks.is_free(track) && !self.throttle.stops(track))?;
-        Some(if next.is_full() { Time::IMMEDIATELY } else { due.max(self.pace.next()) })
+        let paced = if next.is_full() { Time::IMMEDIATELY } else { due.max(self.pace.next()) };
+        Some(paced.max(self.tracks.gives_way_until(track)))
     }
 
     fn begin_commit(&mut self, track: Track, now: Time) {
@@ -648,7 +671,9 @@ impl Home {
             // Answers keep their order.
             let is_awaited = is_awaited || !answers.is_empty();
             let changed_at = member.changed_at.take().unwrap_or(now);
-            commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited, changed_at });
+            let is_small = member.has_few_changes(now);
+            member.changes_cost = 0;
+            commits.running.insert(tenant, Unconfirmed { operations, answers, is_awaited, is_small, changed_at });
             let changes = Changes { tenant, term, deleted, written };
             self.throttle.charge(track, &changes);
             commit.push(changes);

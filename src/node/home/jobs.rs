@@ -48,6 +48,7 @@ impl Task {
     pub(super) fn act(&mut self, now: Now) {
         self.home.set_full(self.context.streams.store().is_full());
         self.home.set_leaving(self.context.streams.store().is_leaving());
+        self.context.streams.store().set_shared(self.home.is_shared(now.time));
         self.follow_lag();
         let mut actions = self.allowed_actions(now);
         // The disk works while the answers are sent. Answers may also wait for new subscriptions.

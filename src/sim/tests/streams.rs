@@ -88,6 +88,8 @@ struct World {
     events: BTreeMap<(Time, u64), Event>,
     numbers: u64,
     commits: u64,
+    /// Starts of the commits without a fault.
+    starts: Vec<(Track, Time)>,
     received: Vec<Received>,
     /// Requests of sources and mirrors to their origins.
     requests: Vec<(TenantKey, Answer)>,
@@ -165,6 +167,7 @@ impl World {
             unsent: None,
             numbers: 0,
             commits: 0,
+            starts: Vec::new(),
             faults: 0,
             commit_ms: 2,
             backlog_ms: 0,
@@ -289,6 +292,7 @@ impl World {
                 self.later(now, Event::Stored(track, Err(error)));
             }
             Action::Commit(track, changes) => {
+                self.starts.push((track, now));
                 let millis = self.commit_ms + if track == Track::Backlog { self.backlog_ms } else { 0 };
                 let applied = self.later(now.plus_millis(millis), Event::Apply(changes));
                 self.later(applied, Event::Stored(track, Ok(())));

@@ -21,6 +21,7 @@ use crate::address::addresses;
 use crate::edit::{self, Edits};
 use crate::embedded::snapshot::Tables;
 use crate::ledger::Counts;
+use crate::limits::BEHIND_YIELD_US_MAX;
 use crate::memtable::Memtable;
 use crate::quarantine::{Zones, lost_near};
 use crate::version::{FORMAT, Layout};
@@ -62,8 +63,12 @@ impl Embedded {
             let id = files.log.turn();
             files.checkpoint = Checkpoint::Due(self.freeze(files, id));
             self.lag.set(true, false);
+            self.courtesy().begin();
         } else {
             self.lag.set(matches!(files.checkpoint, Checkpoint::Due(_)), is_full || files.log.is_crowded());
+        }
+        if self.lag.is_behind() {
+            self.courtesy().limit(BEHIND_YIELD_US_MAX);
         }
     }
 
@@ -180,7 +185,7 @@ impl Embedded {
             // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
             transaction.set_quick_repair(true);
             write_heads(&transaction, heads)?;
-            let size_change = write_rows(&transaction, edits, may_append, &mut culprit)?;
+            let size_change = write_rows(&transaction, edits, may_append, self.courtesy(), &mut culprit)?;
             Ok((transaction, size_change))
         });
         if let (Err(StoreError::Corrupted(_)), Some((space, keys))) = (&begun, culprit) {

@@ -111,6 +111,8 @@ impl Embedded {
     }
 
     fn commit_after_checkpoint(&self, changes: &mut Changes) -> Result<(), StoreError> {
+        // All commits now wait for the running checkpoint.
+        self.courtesy().limit(0);
         let database = self.database.lock();
         // The checkpoint that has just ended may have made room.
         if self.log(changes)? {

@@ -8,6 +8,7 @@ use redb::{CursorError, ReadTransaction, ReadableTable, Table, TableDefinition, 
 
 use super::Sizes;
 use crate::address::{ADDRESS_BYTES, Address, address, addresses};
+use crate::courtesy::Courtesy;
 use crate::edit::{self, Edit, Edits};
 use crate::embedded::snapshot::damaged;
 use crate::heads::HeadsMut;
@@ -86,6 +87,7 @@ pub(super) fn write_rows(
     transaction: &WriteTransaction,
     edits: &[(u64, Edit)],
     may_append: bool,
+    courtesy: &Courtesy,
     culprit: &mut Option<(u64, KeyRange)>,
 ) -> Result<SizeChange, redb::Error> {
     let mut rows = transaction.open_table(ROWS)?;
@@ -95,6 +97,7 @@ pub(super) fn write_rows(
             *culprit = Some((*space, *range));
             let deleted = addresses(*space, *range);
             rows.retain_in(&deleted.start..&deleted.end, |address, value| {
+                courtesy.pause();
                 size_change.remove(address, value);
                 false
             })?;
@@ -103,9 +106,10 @@ pub(super) fn write_rows(
             let mut rest = run;
             if let Some(first) = run.first().filter(|_| may_append && run.len() >= APPENDED_ROWS_MIN) {
                 *culprit = Some((*space, KeyRange::new(first.key, first.key.next())));
-                rest = append(&mut rows, *space, run, &mut size_change)?;
+                rest = append(&mut rows, *space, run, courtesy, &mut size_change)?;
             }
             for row in rest {
+                courtesy.pause();
                 *culprit = Some((*space, KeyRange::new(row.key, row.key.next())));
                 let address = address(*space, row.key);
                 size_change.add(&address, &row.value);
@@ -127,11 +131,13 @@ fn append<'r>(
     rows: &mut Rows<'_>,
     space: u64,
     mut run: &'r [Row],
+    courtesy: &Courtesy,
     size_change: &mut SizeChange,
 ) -> Result<&'r [Row], redb::Error> {
     let Some(first) = run.first() else { return Ok(run) };
     let mut cursor = rows.lower_bound_mut(Bound::Included(&address(space, first.key)))?;
     while let [row, rest @ ..] = run {
+        courtesy.pause();
         let address = address(space, row.key);
         match cursor.insert_before(&address, &*row.value) {
             Err(CursorError::UnorderedKey) => break,

@@ -3,7 +3,7 @@
 use glocal_stream::store::{KeyRange, Term};
 
 use super::{Image, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
-use crate::limits::BLOCK_BYTES;
+use crate::limits::{BEHIND_YIELD_US_MAX, BLOCK_BYTES, CHECKPOINT_YIELD_US_MAX};
 
 /// Number of small commits that fill one generation of the log.
 const GENERATION: u64 = (SMALL.log_bytes / BLOCK_BYTES / 2) as u64;
@@ -50,6 +50,19 @@ fn a_commit_without_room_makes_the_checkpoint_itself() {
     assert!((1..GENERATION).all(|number| syncs(100 + number) == 1));
     assert!(syncs(200) > 1 && !site.is_checkpoint_due());
     assert_eq!(site.restart().rows("a").len() as u64, 2 * GENERATION + 1);
+}
+
+#[test]
+fn a_checkpoint_yields_less_when_the_store_is_behind_and_not_at_all_when_a_commit_waits() {
+    let site = Site::with(SMALL);
+    let courtesy = site.store.tables.embedded().unwrap().courtesy();
+    courtesy.set_shared(true);
+    (0..=GENERATION).for_each(|number| put(&site, number));
+    assert_eq!(courtesy.allowance_us(), CHECKPOINT_YIELD_US_MAX);
+    (1..GENERATION).for_each(|number| put(&site, 100 + number));
+    assert_eq!(courtesy.allowance_us(), BEHIND_YIELD_US_MAX);
+    put(&site, 200);
+    assert_eq!(courtesy.allowance_us(), 0);
 }
 
 #[test]

@@ -2,18 +2,24 @@
 //!
 //! A home has two *tracks*, each with one running commit and one cycle that collects the next. A tenant with little work takes the
 //! sparse track, as a new flow does in fq_codel (RFC 8290). So it does not wait while the store encrypts and writes a flood.
-//! A tenant is on one track at a time.
+//!
+//! A tenant is on one track at a time, so it leaves the track of backlogs only when all its changes are stored. A steady trickle would
+//! never get there, because each operation would join the next cycle. So a tenant with a small share of the running commit *rests*: it makes
+//! no step until that commit has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
-    CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_OPERATIONS_MAX,
-    COMMIT_SLOW_MS,
+    CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX,
+    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS,
 };
 use glocal_core::time::Time;
 
 use crate::keeper::{Answer, Operation};
+
+/// Longest wait of a backlog for one sparse commit, in microseconds. A commit that takes longer waits for a slow disk, and not for the processor.
+const GIVE_WAY_US_MAX: u64 = 4000;
 
 /// One of the two commits that can run at once. They have no tenant in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +85,15 @@ impl Tracks {
         self.sparse.is_slow(now) || self.backlog.is_slow(now)
     }
 
-    /// Adds a tenant to the next commit of a track. It leaves the track of backlogs only when all its changes are stored.
+    /// Returns the latest end of a tenant's rest, or `None` if its commits are no reason for one. The limit keeps heartbeats going while
+    /// the disk stalls.
+    pub(super) fn rest_end(&self, tenant: TenantKey) -> Option<Time> {
+        let Commits { next, running, began } = &self.backlog;
+        let may_leave = running.get(&tenant)?.is_small && !next.tenants.contains(&tenant);
+        may_leave.then(|| began.plus_millis(COMMIT_DELAY_MS_MAX))
+    }
+
+    /// Adds a tenant to the next commit of a track.
     pub(super) fn join(&mut self, tenant: TenantKey, track: Track) -> &mut Cycle {
         let cycle = if track == Track::Backlog || self.backlog.has(tenant) {
             self.sparse.next.tenants.remove(&tenant);
@@ -89,6 +103,13 @@ impl Tracks {
         };
         cycle.tenants.insert(tenant);
         cycle
+    }
+
+    /// Returns the time before which a track begins no commit, unless the other one's commit ends. A backlog would compete with the sparse
+    /// commit for the processor and the log. Meanwhile it collects more, so it needs fewer commits.
+    pub(super) fn gives_way_until(&self, track: Track) -> Time {
+        let gives_way = track == Track::Backlog && self.backlog.next.is_short && !self.sparse.running.is_empty();
+        if gives_way { self.sparse.began.plus_micros(GIVE_WAY_US_MAX) } else { Time::IMMEDIATELY }
     }
 
     /// Returns true if no running commit keeps a track from beginning its next one.
@@ -107,6 +128,8 @@ pub(super) struct Unconfirmed {
     pub(super) answers: Vec<Answer>,
     /// True if later answers must wait for it, too.
     pub(super) is_awaited: bool,
+    /// True if it would have fitted the sparse track.
+    pub(super) is_small: bool,
     /// Time of the oldest change.
     pub(super) changed_at: Time,
 }

@@ -55,6 +55,8 @@ pub(super) struct Member {
     pub(super) decided: Vec<Operation>,
     /// Time of the oldest change that is in no commit yet.
     pub(super) changed_at: Option<Time>,
+    /// Cost of the steps that have made those changes.
+    pub(super) changes_cost: u64,
     /// True if the last commit failed with [`CommitError::Deposed`].
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
@@ -105,6 +107,7 @@ impl Member {
             waits_since: None,
             decided: Vec::new(),
             changed_at: None,
+            changes_cost: 0,
             was_deposed: false,
             has_turn: false,
             unsent: Unsent::default(),
@@ -135,11 +138,19 @@ impl Member {
         self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / 4)
     }
 
-    /// Returns true if the tenant has work, and no backlog. Atomic batches count towards the backlog, because a single step stores each.
+    /// Returns true if the tenant has work, and no backlog.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
-        !self.has_turn
-            && self.queue_bytes + self.keeper.atomic_bytes() <= SPARSE_BYTES_MAX
-            && self.wakes_at().is_some_and(|time| time <= now)
+        !self.has_turn && self.has_short_queue() && self.wakes_at().is_some_and(|time| time <= now)
+    }
+
+    /// Returns true if the waiting operations fit the sparse track. Atomic batches count, too, because a single step stores each.
+    pub(super) fn has_short_queue(&self) -> bool {
+        self.queue_bytes + self.keeper.atomic_bytes() <= SPARSE_BYTES_MAX
+    }
+
+    /// Returns true if the changes that are in no commit yet are few, and the keeper has no long work.
+    pub(super) fn has_few_changes(&self, now: Time) -> bool {
+        self.changes_cost < SPARSE_BYTES_MAX && self.keeper.wakes_at().is_none_or(|time| time > now)
     }
 
     /// Reserves the keeper's memory in the tenant's account, and tells the keeper its present limit.

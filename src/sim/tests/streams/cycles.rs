@@ -41,6 +41,50 @@ fn a_small_tenant_waits_for_no_commit_of_a_flood() {
 }
 
 #[test]
+fn a_tenant_with_a_steady_trickle_leaves_the_commits_of_a_flood_after_its_burst() {
+    let mut world = World::new(1, 2, &json!({}));
+    world.backlog_ms = 10;
+    let payload = "x".repeat(256);
+    (0..100).for_each(|_| _ = world.send(SECOND, "q.a", "", &payload));
+    let mut sent = Vec::new();
+    for _ in 0..200 {
+        while world.home.has_room(FIRST) {
+            world.send(FIRST, "q.a", "", &payload);
+        }
+        sent.push((world.send(SECOND, "q.a", "", "honest"), world.time));
+        world.pass(1);
+    }
+    world.pass(100);
+    let waits: Vec<_> = sent.iter().map(|(token, time)| world.take(*token).unwrap().time.micros_since(*time)).collect();
+    let flood_commit_us = 1000 * world.backlog_ms;
+    assert!(waits[0] > flood_commit_us, "the burst is a backlog");
+    assert!(waits[100..].iter().all(|wait| *wait < flood_commit_us), "{waits:?}");
+}
+
+#[test]
+fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
+    let mut world = World::new(1, 2, &json!({}));
+    world.backlog_ms = 1;
+    let payload = "x".repeat(256);
+    for round in 0..200 {
+        if round == 100 {
+            world.starts.clear();
+        }
+        while world.home.has_room(FIRST) {
+            world.send(FIRST, "q.a", "", &payload);
+        }
+        world.send(SECOND, "q.a", "", "honest");
+        world.pass(1);
+    }
+    let starts = |wanted| world.starts.iter().filter(move |(track, _)| *track == wanted).map(|(_, time)| *time);
+    for small in starts(Track::Sparse) {
+        let end = small.plus_millis(world.commit_ms);
+        assert_eq!(starts(Track::Backlog).find(|flood| small < *flood && *flood < end), None);
+    }
+    assert!(starts(Track::Sparse).count() > 40 && starts(Track::Backlog).count() > 20);
+}
+
+#[test]
 fn a_small_tenant_leaves_a_flood_of_large_messages_its_large_commits() {
     let large = "x".repeat(40_000);
     // Returns the most large messages that one commit has stored.
