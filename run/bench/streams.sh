@@ -32,6 +32,8 @@ Parts; without --part, all of them:
   --server NAME   speed: glocal, nats-default, nats-2.15 (which syncs each message) or postgres; may be repeated (default: all)
   --load NAME     rates: only this load; may be repeated
   --baseline PATH fairness: also measures this binary of an earlier release, in turns
+  --apart         fairness: also sends the flood to a second broker, which has the same disk and gets only idle time of the same
+                  processor. That shows the part of the delay which the machine causes
   --ballast N     rates, fairness, cell and neighbours: first stores this many messages in another stream of Glocal
   --seconds N     length of a measurement (default 4); half of it in each round of fairness
   --rate N        steady rate in messages/s (default 2400); a twelfth of it is one tenant's share
@@ -47,7 +49,7 @@ the others, the server has the first processor and the load the second.
 END
 }
 
-PARTS=() SERVERS=() LOADS=() BASELINE='' BALLAST='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES='' TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
+PARTS=() SERVERS=() LOADS=() BASELINE='' APART=false BALLAST='' LENGTH_S=4 RATE=2400 ROUNDS=10 MESSAGES='' TENANTS=100000 SUBJECTS=1000000 STREAMS=50000
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
         --part=rates | --part=speed | --part=fairness | --part=long | --part=searches | --part=idle | --part=memory) PARTS+=("$2") ;;
@@ -55,6 +57,7 @@ while [ $# -gt 0 ]; do
         --server=glocal | --server=nats-default | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --load=?*) LOADS+=("$2") ;;
         --baseline=?*) BASELINE=$2 ;;
+        --apart=*) APART=true && shift && continue ;;
         --ballast=[1-9]*) BALLAST=$2 ;;
         --seconds=[1-9]*) LENGTH_S=$2 ;;
         --rate=[1-9]*) RATE=$2 ;;
@@ -264,17 +267,18 @@ part_speed() {
 
 commits_above() { [ "$(commits)" -gt "$1" ]; }
 
-# fairness_round SERVER ROUND: the other tenants alone, and beside floods of small and of large messages.
+# fairness_round SERVER ROUND [FLOODED_SERVER ITS_FABRIC]: the other tenants alone, and beside floods of small and of large messages.
 fairness_round() {
-    local share=$((RATE / 12)) others size before flood end
+    local share=$((RATE / 12)) flooded=${3:-$1} fabric=${4:-$MESH_DIR} others size before flood end
     others=(queue --first-tenant 1 --tenants 11 --workers 3 --batch 10 --rate "$share" --seconds "$(calculate "$LENGTH_S / 2")")
     load "$1" "$1.alone" "${others[@]}"
     for size in "${FLOOD_SIZES[@]}"; do
-        before=$(commits) end=$WORK/end.$1.$2.$size
+        before=$(MESH_DIR=$fabric commits) end=$WORK/end.$1.$2.$size
         # The flood has no rate limit, and its stream drops old messages. So every publish reaches the disk.
-        load_exec "$1" "$1.flood.$size" queue --workers 0 --rate "$((200 * share))" --size "$size" --config '"max_bytes":67108864' --until "$end" &
+        MESH_DIR=$fabric load_exec "$flooded" "$1.flood.$size" queue --workers 0 --rate "$((200 * share))" --size "$size" \
+            --config '"max_bytes":67108864' --until "$end" &
         flood=$!
-        wait_for 20 commits_above "$((before + 10))" || die 'the flood has not begun'
+        MESH_DIR=$fabric wait_for 20 commits_above "$((before + 10))" || die 'the flood has not begun'
         load "$1" "$1.flooded.$size" "${others[@]}"
         touch "$end"
         wait "$flood" || die 'the flood has failed'
@@ -324,13 +328,21 @@ part_fairness() {
         MESH_BIN=$BASELINE serve_glocal
         fabrics[baseline]=$MESH_DIR AT[baseline]=${AT[glocal]}
     fi
+    if $APART; then
+        new_fabric 12
+        serve_glocal
+        chrt --idle --all-tasks --pid 0 "$BROKER_PID" || die 'the second broker cannot get the idle priority'
+        fabrics[idle]=$MESH_DIR AT[idle]=${AT[glocal]}
+    fi
     new_fabric 12
     serve_glocal
     add_ballast glocal
     fabrics[glocal]=$MESH_DIR
     for ((round = 0; round < ROUNDS; round++)); do
         for server in "${servers[@]}"; do MESH_DIR=${fabrics[$server]} fairness_round "$server" "$round"; done
+        if $APART; then AT[apart]=${AT[glocal]} && fairness_round apart "$round" idle "${fabrics[idle]}"; fi
     done
+    if $APART; then servers+=(apart); fi
 
     report_fairness fairness "${servers[@]}"
     MESH_DIR=${fabrics[glocal]} beside_one_tenant
