@@ -121,6 +121,8 @@ pub const HOME_SHARED_TURN_BYTES_MAX: u64 = 8 * 1024;
 /// Size of the waiting operations, and cost in one commit, up to which a tenant counts as having little work, in bytes. Such tenants
 /// have their own sequence of commits, a *track*.
 pub const SPARSE_BYTES_MAX: u64 = 16 * 1024;
+/// Longest wait of a backlog for one commit of that track, in microseconds. A longer commit waits for the disk, and not for the processor.
+pub const GIVE_WAY_US_MAX: u64 = 4000;
 /// Maximum size of the messages in one commit of a cell while that track is in use, in bytes: its commits wait for such a statement.
 pub const CELL_SHARED_COMMIT_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.

@@ -12,14 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX,
-    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS,
+    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, GIVE_WAY_US_MAX,
 };
 use glocal_core::time::Time;
 
 use crate::keeper::{Answer, Operation};
-
-/// Longest wait of a backlog for one sparse commit, in microseconds. A commit that takes longer waits for a slow disk, and not for the processor.
-const GIVE_WAY_US_MAX: u64 = 4000;
 
 /// One of the two commits that can run at once. They have no tenant in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -85,6 +85,45 @@ fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
 }
 
 #[test]
+fn only_a_shared_home_asks_for_the_turns_of_its_backlogs() {
+    let mut world = World::new(1, 3, &json!({}));
+    let third = TenantKey(2);
+    world.home.set(third, QUOTA, 4, &world.pool.open(third), 0);
+    let payload = "x".repeat(256);
+    // Returns the weight for which the home has asked, and whether a flood could begin a commit without its turn.
+    let mut round = |has_company: bool| {
+        for _ in 0..20 {
+            for tenant in [FIRST, third] {
+                while world.home.has_room(tenant) {
+                    world.send(tenant, "q.a", "", &payload);
+                }
+            }
+            if has_company {
+                world.send(SECOND, "q.a", "", "honest");
+            }
+            world.pass(1);
+        }
+        let mut asked = None;
+        world.starts.clear();
+        while !world.events.is_empty() {
+            let ((time, _), event) = world.events.pop_first().unwrap();
+            world.time = time;
+            world.happen(event);
+            for _ in 0..20 {
+                let refuse = |weight| {
+                    asked = Some(weight);
+                    false
+                };
+                world.home.poll_in_turn(world.now(), refuse).into_iter().for_each(|action| world.act(action));
+            }
+        }
+        (asked, world.starts.iter().filter(|(track, _)| *track == Track::Backlog).count() > 1)
+    };
+    assert_eq!(round(false), (None, true));
+    assert_eq!(round(true), (Some(5), false));
+}
+
+#[test]
 fn a_small_tenant_leaves_a_flood_of_large_messages_its_large_commits() {
     let large = "x".repeat(40_000);
     // Returns the most large messages that one commit has stored.
