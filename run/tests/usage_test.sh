@@ -99,7 +99,10 @@ must 'an administrator joins' join_agent slow/hq/admin boss
 check 'it sees only its own tenant' same "$(on boss usage "${DAYS[@]}" --csv --by broker 2>/dev/null | cut -d, -f1,2 | xargs)" 'tenant,broker slow,hq/b1 slow,hq/b2 slow,hq/broker'
 must 'another client joins' join_agent full/hq/plain plain
 check 'it sees nothing' fails_with 'no administrator' on plain usage
-[ "$*" != --short ] || { summary && exit; }
+if [ "$*" = --short ]; then
+    summary
+    exit
+fi
 
 say '── idle tenants, a kill, and restores'
 for host in hq b1; do must "$host is saved" on $host backup "$RUN/$host.backup" --key-file "$RUN/backup.key"; done

@@ -9,6 +9,7 @@ import asyncio
 import collections
 import http.client
 import json
+import os
 import pathlib
 import queue
 import random
@@ -20,8 +21,9 @@ import paho.mqtt.client as paho
 from support.polling import until
 
 COUNT = 30
+SIZES = [0, 1, 100, 3000, 20_000]
 own = collections.Counter()
-chance = random.Random(sys.argv[2])
+chance = random.Random(f"{os.environ.get('TEST_SEED', '0')} {pathlib.Path(sys.argv[1]).name}")
 folder, ports = sys.argv[2], [int(port) for port in sys.argv[3:]]
 tls = ssl.create_default_context(cafile=f"{folder}/root.pem")
 tls.load_cert_chain(f"{folder}/agent.pem", f"{folder}/agent.key")
@@ -33,7 +35,7 @@ def count(kind, payload):
 
 
 def payloads():
-    return [chance.randbytes(chance.choice([0, 1, 100, 3000, 20_000])) for _ in range(COUNT)]
+    return [chance.randbytes(chance.choice(SIZES)) for _ in range(COUNT)]
 
 
 async def ignore(_error):
@@ -77,7 +79,8 @@ async def use_streams(client):
     await asyncio.sleep(1.5)
     await streams.add_stream(name="s", subjects=["s.>"])
     stored = []
-    for payload in payloads()[:12]:
+    # These sizes exceed the small quota with any seed.
+    for payload in map(chance.randbytes, SIZES * 2):
         await asyncio.sleep(0.15)
         count("accepted", payload)
         try:
