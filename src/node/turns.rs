@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
-use glocal_core::limits::{TURN_PLACES_SPARE, TURN_WORK, TURNS_NANOS_MAX, TURNS_UNCONTESTED_NANOS_MAX};
+use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX, TURNS_UNCONTESTED_NANOS_MAX};
 use glocal_core::queue::meter::Meter;
 use glocal_core::quota::turns::{Payer, Turns as Order, Usage};
 use glocal_core::tenant::Tenant;
@@ -20,9 +20,6 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use crate::os::clock::Stopwatch;
-
-/// Length of a whole turn.
-const TURN_NANOS: u64 = 10 * TURN_WORK as u64;
 
 /// The connection has no work.
 const IDLE: u8 = 0;
@@ -102,11 +99,6 @@ impl Turns {
     pub(crate) fn charge(&self, tenant: &Tenant, nanos: u64) {
         let usage = Usage { payer: Some(tenant.key()), weight: tenant.section().weight, nanos };
         self.change(|order| order.charge(usage));
-    }
-
-    /// Returns true if the home may work on backlogs now, whose tenants have this total weight. It is charged as for a session's turn.
-    pub(crate) fn admit_backlogs(&self, weight: u32) -> bool {
-        self.0.lock().admit_outside(weight, TURN_NANOS)
     }
 
     /// Changes the order, and wakes the connections that now have a place.

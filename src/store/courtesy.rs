@@ -40,6 +40,11 @@ impl Courtesy {
         self.allowance_us.load(Ordering::Relaxed)
     }
 
+    #[cfg(test)]
+    pub(crate) fn has_yielded(&self) -> bool {
+        self.resumed_at.lock().is_some()
+    }
+
     /// Yields if a slice has ended. The checkpoint calls this for each row and page.
     #[inline]
     pub(crate) fn pause(&self) {

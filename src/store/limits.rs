@@ -27,7 +27,7 @@ pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
 pub(crate) const CHECKPOINT_SLICE_US: u64 = 200;
 /// Time that one checkpoint may lose by yielding, in microseconds. A flood fills the next memtable sooner.
 pub(crate) const CHECKPOINT_YIELD_US_MAX: u64 = 200_000;
-/// Part of it that is left when the store falls behind, in microseconds. The room for small tenants lasts several times as long.
+/// Time that it may still lose once the next memtable is full, in microseconds. Small tenants need far longer to fill the rest of the log.
 pub(crate) const BEHIND_YIELD_US_MAX: u64 = 30_000;
 /// Number of damaged pages from which each further one quarantines a whole space. Each checkpoint reads their margins.
 pub(crate) const QUARANTINED_PAGES_MAX: usize = 1024;

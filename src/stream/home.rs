@@ -108,10 +108,8 @@ impl Faults {
 #[derive(Debug)]
 pub struct Home {
     members: BTreeMap<TenantKey, Box<Member>>,
-    /// Tenants that can make a step, each with the weight that it had when it began to wait.
-    turns: Turns<(TenantKey, u32)>,
-    /// Sum of these weights.
-    waiting_weight: u64,
+    /// Tenants that can make a step.
+    turns: Turns<TenantKey>,
     /// Tenants to look at in the next call of [`Self::poll`].
     woken: BTreeSet<TenantKey>,
     timers: Timers<TenantKey>,
@@ -143,7 +141,6 @@ impl Default for Home {
         Self {
             members: BTreeMap::new(),
             turns: Turns::new(1),
-            waiting_weight: 0,
             woken: BTreeSet::new(),
             timers: Timers::default(),
             asked: BTreeSet::new(),
@@ -403,12 +400,6 @@ impl Home {
 
     /// Makes steps for about [`HOME_TURN_BYTES_MAX`], and returns the work for the caller.
     pub fn poll(&mut self, now: Now) -> Vec<Action> {
-        self.poll_in_turn(now, |_| true)
-    }
-
-    /// Works as [`Self::poll`] for a caller that also runs sessions. While the home [is shared](Self::is_shared), backlogs make steps only
-    /// if `is_their_turn` returns true. It gets the total weight of their tenants.
-    pub fn poll_in_turn(&mut self, now: Now, is_their_turn: impl FnOnce(u32) -> bool) -> Vec<Action> {
         self.polled_at = now.time;
         while let Some(tenant) = self.timers.pop(now.time) {
             self.woken.insert(tenant);
@@ -417,13 +408,7 @@ impl Home {
             self.serve_sparse(tenant, now);
             self.visit(tenant, Track::Sparse, now.time);
         }
-        let is_shared = self.is_shared(now.time);
-        self.tracks.backlog.next.is_short = is_shared;
-        if !is_shared {
-            self.serve_backlogs(HOME_TURN_BYTES_MAX, now);
-        } else if self.can_serve_backlogs() && is_their_turn(u32::try_from(self.waiting_weight).unwrap_or(u32::MAX)) {
-            self.serve_backlogs(HOME_SHARED_TURN_BYTES_MAX, now);
-        }
+        self.serve_backlogs(now);
 
         // Both tracks look at the pace before one of them moves it.
         let due = [Track::Sparse, Track::Backlog].map(|track| (track, self.commit_at(track)));
@@ -456,7 +441,8 @@ impl Home {
 
     /// Returns the time at which [`Self::poll`] must be called again, even if nothing happens.
     pub fn wakes_at(&self) -> Option<Time> {
-        if self.can_serve_backlogs() || !self.woken.is_empty() || !self.actions.is_empty() {
+        let can_step = !self.turns.is_idle() && !self.tracks.backlog.next.is_full();
+        if can_step || !self.woken.is_empty() || !self.actions.is_empty() {
             return Some(Time::IMMEDIATELY);
         }
         earliest(self.timers.first(), earliest(self.commit_at(Track::Sparse), self.commit_at(Track::Backlog)))
@@ -527,17 +513,15 @@ impl Home {
         }
     }
 
-    fn can_serve_backlogs(&self) -> bool {
-        !self.turns.is_idle() && !self.tracks.backlog.next.is_full()
-    }
-
-    /// Gives turns to the other tenants, by their weights, until these have cost `left`.
-    fn serve_backlogs(&mut self, mut left: u64, now: Now) {
+    /// Gives turns to the other tenants, by their weights.
+    fn serve_backlogs(&mut self, now: Now) {
+        let is_shared = self.is_shared(now.time);
+        self.tracks.backlog.next.is_short = is_shared;
+        let mut left = if is_shared { HOME_SHARED_TURN_BYTES_MAX } else { HOME_TURN_BYTES_MAX };
         while !self.tracks.backlog.next.is_full()
             && left > 0
-            && let Some((tenant, waited_with)) = self.turns.admit()
+            && let Some(tenant) = self.turns.admit()
         {
-            self.waiting_weight -= u64::from(waited_with);
             if let Some(member) = self.members.get_mut(&tenant) {
                 member.has_turn = false;
             }
@@ -644,8 +628,7 @@ impl Home {
                 match member.wakes_at() {
                     Some(time) if time <= now => {
                         member.has_turn = true;
-                        self.waiting_weight += u64::from(member.weight);
-                        self.turns.wait(Some(tenant), (tenant, member.weight));
+                        self.turns.wait(Some(tenant), tenant);
                     }
                     later => next = later,
                 }

@@ -44,8 +44,6 @@ pub struct Turns<C> {
     order: BinaryHeap<Reverse<(Taken, Payer)>>,
     /// Used time of the payer that received the latest place.
     level: Taken,
-    /// Used time of all work that [`Self::admit_outside`] has let run.
-    outside: Taken,
     /// Number of payers above which idle ones are removed, except those that have used more time than `level`.
     payers_max: usize,
 }
@@ -70,7 +68,6 @@ impl<C> Turns<C> {
             payers: HashMap::new(),
             order: BinaryHeap::new(),
             level: 0,
-            outside: 0,
             payers_max: Self::PAYERS_MIN,
         }
     }
@@ -113,33 +110,6 @@ impl<C> Turns<C> {
         }
     }
 
-    /// Asks for a turn of a task that works for several tenants, and needs no place. It competes like one payer with their total `weight`.
-    /// Returns false if a waiting payer has used less time. Otherwise it charges `nanos`.
-    pub fn admit_outside(&mut self, weight: u32, nanos: u64) -> bool {
-        let cost = weighted(nanos, weight);
-        // While nobody waits, the task can get far ahead of a payer that runs beside it. That must not starve it later.
-        let start = self.outside.clamp(self.level, self.level + cost);
-        if self.least_taken().is_some_and(|taken| taken < start) {
-            return false;
-        }
-        self.level = start;
-        self.outside = start + cost;
-        true
-    }
-
-    /// Returns the used time of the waiting payer that has the least.
-    fn least_taken(&mut self) -> Option<Taken> {
-        loop {
-            let mut first = self.order.peek_mut()?;
-            let Reverse((known, payer)) = *first;
-            let taken = self.payers.get(&payer).map_or(known, |queue| queue.taken);
-            if taken <= known {
-                return Some(known);
-            }
-            *first = Reverse((taken, payer));
-        }
-    }
-
     /// Ends a turn and charges its `usage`. `admitted` is the payer in whose queue the connection has waited. It differs from
     /// the payer of the turn if the tenant became known in this turn. A connection that has more to do is passed as `again`. The
     /// place stays taken until [`Self::release`].
@@ -160,7 +130,7 @@ impl<C> Turns<C> {
         let level = self.level;
         let new = || Queue { taken: level, waiting: VecDeque::new(), running: 0 };
         let queue = self.payers.entry(payer).or_insert_with(new);
-        queue.taken += weighted(nanos, weight);
+        queue.taken += (Taken::from(nanos) << 20) / Taken::from(weight.max(1));
 
         if self.payers.len() > self.payers_max {
             // An idle payer at or below the level would be raised to it anyway, so its entry holds no information.
@@ -183,10 +153,6 @@ impl<C> Turns<C> {
     pub fn release(&mut self) {
         self.admitted = self.admitted.saturating_sub(1);
     }
-}
-
-fn weighted(nanos: u64, weight: u32) -> Taken {
-    (Taken::from(nanos) << 20) / Taken::from(weight.max(1))
 }
 
 #[cfg(test)]

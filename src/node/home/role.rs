@@ -30,7 +30,7 @@ impl Task {
         let mut allowed = self.home.take_settled();
         // The home is not polled while actions are withheld, so their list needs no limit.
         if self.withheld.is_empty() {
-            self.withheld = self.home.poll_in_turn(now, |weight| self.context.turns.admit_backlogs(weight));
+            self.withheld = self.home.poll(now);
         }
         if self.may_answer() {
             allowed.append(&mut self.withheld);

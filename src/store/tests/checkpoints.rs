@@ -53,6 +53,18 @@ fn a_commit_without_room_makes_the_checkpoint_itself() {
 }
 
 #[test]
+fn only_the_checkpoint_of_a_shared_store_yields() {
+    for is_shared in [false, true] {
+        let site = Site::with(SMALL);
+        let courtesy = site.store.tables.embedded().unwrap().courtesy();
+        courtesy.set_shared(is_shared);
+        (0..=GENERATION).for_each(|number| put(&site, number));
+        site.store.tables.move_frozen();
+        assert_eq!(courtesy.has_yielded(), is_shared);
+    }
+}
+
+#[test]
 fn a_checkpoint_yields_less_when_the_store_is_behind_and_not_at_all_when_a_commit_waits() {
     let site = Site::with(SMALL);
     let courtesy = site.store.tables.embedded().unwrap().courtesy();

@@ -82,8 +82,8 @@ impl Tracks {
         self.sparse.is_slow(now) || self.backlog.is_slow(now)
     }
 
-    /// Returns the latest end of a tenant's rest, or `None` if its commits are no reason for one. The limit keeps heartbeats going while
-    /// the disk stalls.
+    /// Returns the time until which a tenant may rest, if it has only a small share of the running backlog commit and none of the next.
+    /// The rest is limited in time, so that heartbeats continue while the disk stalls.
     pub(super) fn rest_end(&self, tenant: TenantKey) -> Option<Time> {
         let Commits { next, running, began } = &self.backlog;
         let may_leave = running.get(&tenant)?.is_small && !next.tenants.contains(&tenant);
@@ -102,8 +102,8 @@ impl Tracks {
         cycle
     }
 
-    /// Returns the time before which a track begins no commit, unless the other one's commit ends. A backlog would compete with the sparse
-    /// commit for the processor and the log. Meanwhile it collects more, so it needs fewer commits.
+    /// Returns the time until which the backlog track waits for a running sparse commit. Both would compete for the processor and the log.
+    /// The backlog collects more meanwhile, so it needs fewer commits. The sparse track never waits.
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
         let gives_way = track == Track::Backlog && self.backlog.next.is_short && !self.sparse.running.is_empty();
         if gives_way { self.sparse.began.plus_micros(GIVE_WAY_US_MAX) } else { Time::IMMEDIATELY }

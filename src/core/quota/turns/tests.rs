@@ -12,48 +12,6 @@ fn rest(turns: &mut Turns<u32>, payer: Payer, nanos: u64) {
     turns.release();
 }
 
-const TURN_NANOS: u64 = 200_000;
-
-/// Gives one turn to a tenant that always has more work.
-fn run_busy(turns: &mut Turns<u32>) {
-    let connection = turns.admit().unwrap();
-    turns.finish(tenant(1), Usage { payer: tenant(1), weight: 1, nanos: TURN_NANOS }, Some(connection));
-    turns.release();
-}
-
-#[test]
-fn short_turns_of_many_tenants_precede_the_next_one_of_a_shared_task() {
-    let mut turns = Turns::new(1);
-    assert!((0..100).all(|_| turns.admit_outside(1, TURN_NANOS)));
-    (1..=11).for_each(|number| turns.wait(tenant(number), number));
-    for number in 1..=11 {
-        assert!(!turns.admit_outside(1, TURN_NANOS));
-        assert_eq!(turns.admit(), Some(number));
-        rest(&mut turns, tenant(number), 40_000);
-    }
-    assert!(turns.admit_outside(1, TURN_NANOS));
-}
-
-#[test]
-fn a_shared_task_gets_its_weight_beside_a_busy_tenant_however_far_it_was_ahead() {
-    for (weight, head_start) in [(1, 0), (4, 0), (1, 10_000)] {
-        let mut turns = Turns::new(1);
-        turns.wait(tenant(1), 1);
-        let connection = turns.admit();
-        assert!((0..head_start).all(|_| turns.admit_outside(weight, TURN_NANOS)));
-        turns.finish(tenant(1), Usage { payer: tenant(1), weight: 1, nanos: TURN_NANOS }, connection);
-        turns.release();
-        let mut taken = 0;
-        for _ in 0..100 {
-            run_busy(&mut turns);
-            while turns.admit_outside(weight, TURN_NANOS) {
-                taken += 1;
-            }
-        }
-        assert!((100 * weight..=102 * weight).contains(&taken), "weight {weight}, head start {head_start}: {taken}");
-    }
-}
-
 #[test]
 fn tenants_take_turns_for_any_number_of_connections() {
     let mut turns = Turns::new(1);

@@ -9,6 +9,14 @@ const FIRST: TenantKey = TenantKey(0);
 const SECOND: TenantKey = TenantKey(1);
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.Q.w";
 
+/// Fills the queue of the first tenant with small messages.
+fn fill_queue(world: &mut World) {
+    let payload = "x".repeat(256);
+    while world.home.has_room(FIRST) {
+        world.send(FIRST, "q.a", "", &payload);
+    }
+}
+
 /// Returns the longest wait of an honest tenant's publish, in microseconds. `flood` is a subject and a payload.
 fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
     let mut world = World::new(1, 6, &json!({}));
@@ -48,9 +56,7 @@ fn a_tenant_with_a_steady_trickle_leaves_the_commits_of_a_flood_after_its_burst(
     (0..100).for_each(|_| _ = world.send(SECOND, "q.a", "", &payload));
     let mut sent = Vec::new();
     for _ in 0..200 {
-        while world.home.has_room(FIRST) {
-            world.send(FIRST, "q.a", "", &payload);
-        }
+        fill_queue(&mut world);
         sent.push((world.send(SECOND, "q.a", "", "honest"), world.time));
         world.pass(1);
     }
@@ -65,14 +71,11 @@ fn a_tenant_with_a_steady_trickle_leaves_the_commits_of_a_flood_after_its_burst(
 fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
     let mut world = World::new(1, 2, &json!({}));
     world.backlog_ms = 1;
-    let payload = "x".repeat(256);
     for round in 0..200 {
         if round == 100 {
             world.starts.clear();
         }
-        while world.home.has_room(FIRST) {
-            world.send(FIRST, "q.a", "", &payload);
-        }
+        fill_queue(&mut world);
         world.send(SECOND, "q.a", "", "honest");
         world.pass(1);
     }
@@ -82,45 +85,6 @@ fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
         assert_eq!(starts(Track::Backlog).find(|flood| small < *flood && *flood < end), None);
     }
     assert!(starts(Track::Sparse).count() > 40 && starts(Track::Backlog).count() > 20);
-}
-
-#[test]
-fn only_a_shared_home_asks_for_the_turns_of_its_backlogs() {
-    let mut world = World::new(1, 3, &json!({}));
-    let third = TenantKey(2);
-    world.home.set(third, QUOTA, 4, &world.pool.open(third), 0);
-    let payload = "x".repeat(256);
-    // Returns the weight for which the home has asked, and whether a flood could begin a commit without its turn.
-    let mut round = |has_company: bool| {
-        for _ in 0..20 {
-            for tenant in [FIRST, third] {
-                while world.home.has_room(tenant) {
-                    world.send(tenant, "q.a", "", &payload);
-                }
-            }
-            if has_company {
-                world.send(SECOND, "q.a", "", "honest");
-            }
-            world.pass(1);
-        }
-        let mut asked = None;
-        world.starts.clear();
-        while !world.events.is_empty() {
-            let ((time, _), event) = world.events.pop_first().unwrap();
-            world.time = time;
-            world.happen(event);
-            for _ in 0..20 {
-                let refuse = |weight| {
-                    asked = Some(weight);
-                    false
-                };
-                world.home.poll_in_turn(world.now(), refuse).into_iter().for_each(|action| world.act(action));
-            }
-        }
-        (asked, world.starts.iter().filter(|(track, _)| *track == Track::Backlog).count() > 1)
-    };
-    assert_eq!(round(false), (None, true));
-    assert_eq!(round(true), (Some(5), false));
 }
 
 #[test]
