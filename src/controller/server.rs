@@ -35,7 +35,7 @@ use glocal_fabric::apply::APPLIED_PLAN;
 use glocal_node::accept::single_port;
 use glocal_node::context::Context;
 use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
-use glocal_node::net::{check_plain_head, sockets};
+use glocal_node::net::{check_plain_head, dated, sockets};
 use glocal_node::trust::{tls, unix_now};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -235,6 +235,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     });
     let service = hyper::service::service_fn(|request| {
         let answered = answer(Arc::clone(&controller), Arc::clone(&peer), request);
+        // A joining machine compares its clock with the date.
         async { Ok::<_, std::convert::Infallible>(dated(answered.await)) }
     });
     let mut builder = http1::Builder::new();
@@ -250,15 +251,6 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         }
         Ok(Some(Err(_))) | Err(_) => controller.context.controller.enrolment.refused.add(1),
     }
-}
-
-/// Adds the header `Date`, with which a joining machine compares its clock. The date that hyper would add never goes back, so after
-/// a clock was ahead, nobody could join until a restart.
-fn dated(mut response: Response) -> Response {
-    if let Ok(date) = httpdate::fmt_http_date(std::time::SystemTime::now()).try_into() {
-        response.headers_mut().insert(hyper::header::DATE, date);
-    }
-    response
 }
 
 async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<Incoming>) -> Response {

@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use crate::answer;
 use crate::call::{Host, OpenSession};
+use crate::date::dated;
 use crate::dispatch::respond;
 use crate::failure::Failure;
 use crate::inflow::{Gate, Inflow};
@@ -50,7 +51,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: Du
         }
         Err(error) => {
             let failure = Failure::from(error);
-            let refuse = service_fn(|_| ready(Ok::<_, Infallible>(answer::failed(&memory, failure.clone()))));
+            let refuse = service_fn(|_| ready(Ok::<_, Infallible>(dated(answer::failed(&memory, failure.clone())))));
             let _ = builder().keep_alive(false).serve_connection(TokioIo::new(&mut stream), refuse).await;
             linger(&mut stream).await;
         }
@@ -75,7 +76,7 @@ fn builder() -> http1::Builder {
 }
 
 async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut Watched<S>, link: Arc<OpenSession>) {
-    let service = service_fn(|request| respond(Arc::clone(&link), request).map(Ok::<_, Infallible>).boxed());
+    let service = service_fn(|request| respond(Arc::clone(&link), request).map(dated).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
     // An error concerns only this client, and it cannot be told.
     tokio::select! {

@@ -10,13 +10,14 @@
 //! | `head`, `meaning`, `conditions`, `range`, `digest` | the headers of HTTP that change the meaning of a request |
 //! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
 //! | `memory`, `json`, `inflow`, `pace` | bounds on the memory and the time that a client can take |
-//! | `call`, `answer`, `handlers` | one request |
+//! | `call`, `answer`, `date`, `handlers` | one request |
 //! | `dispatch`, `connection` | one connection |
 
 mod answer;
 mod call;
 mod conditions;
 mod connection;
+mod date;
 mod digest;
 mod dispatch;
 mod failure;
@@ -41,4 +42,5 @@ mod target;
 
 pub use call::Host;
 pub use connection::serve;
+pub use date::dated;
 pub use head::{HeadError, check_plain_head};

@@ -11,4 +11,4 @@ pub mod sockets;
 pub(crate) mod tunnel;
 pub mod websocket;
 
-pub use glocal_http::{HeadError, check_plain_head};
+pub use glocal_http::{HeadError, check_plain_head, dated};

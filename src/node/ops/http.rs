@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 
 use crate::accept::accepted;
 use crate::context::Context;
+use crate::net::dated;
 use crate::net::handshakes::Handshakes;
 use crate::ops::outlook::outlook;
 use crate::ops::{metrics, page};
@@ -41,7 +42,8 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
         .route("/readyz", get(ready))
         .with_state(context.clone())
         .merge(page::start(&context))
-        .layer(middleware::from_fn_with_state(context.clone(), page::screen));
+        .layer(middleware::from_fn_with_state(context.clone(), page::screen))
+        .layer(middleware::map_response(async |response: Response| dated(response)));
     let service = TowerToHyperService::new(router);
     let connections = Handshakes::new(context.clock);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
