@@ -20,6 +20,7 @@ Examples:
 
 Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
 A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.
+It is 'future' if it was issued while the clock was ahead, and has not begun yet.
 The state is 'unknown' while a restored controller lacks the tenant's newest rules.";
 
 /// Arguments of `glocal clients`.
@@ -30,7 +31,7 @@ pub(crate) struct Args {
     #[arg(long)]
     tenant: Option<String>,
     /// Shows only clients in these states.
-    #[arg(long, value_delimiter = ',', value_parser = ["valid", "ending", "expired", "revoked", "unknown"])]
+    #[arg(long, value_delimiter = ',', value_parser = ["valid", "ending", "expired", "future", "revoked", "unknown"])]
     state: Vec<String>,
     /// Prints one JSON object per client.
     #[arg(long)]

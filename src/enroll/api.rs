@@ -152,7 +152,7 @@ pub struct Extras {
 pub struct ClientInfo {
     /// `<tenant>/<region>/<name>`.
     pub name: String,
-    /// `valid`, `ending`, `expired` or `revoked`; `unknown` while a restored controller lacks the tenant's newest rules.
+    /// `valid`, `ending`, `expired`, `future` or `revoked`; `unknown` while a restored controller lacks the tenant's newest rules.
     pub state: String,
     /// End of the certificate, or of its region's CA if that is sooner.
     pub expires: String,

@@ -105,6 +105,8 @@ impl Issuer<'_> {
         let is_replaced = cas.iter().all(|ca| leaf.not_before < ca.not_before);
         if is_replaced || cas.iter().any(|ca| self.bundle.revokes(leaf, ca.key_id)) {
             "revoked"
+        } else if self.now < leaf.not_before {
+            "future"
         } else if self.now > leaf.not_after {
             "expired"
         } else if ends_soon(leaf.not_before, leaf.not_after, self.now) {

@@ -82,6 +82,7 @@ fn the_list_has_the_state_and_the_last_renewal_of_each_client() {
     fabric.revoke("c", UnixTime(now().0 + 1));
     let expected = ["acme/hq/a valid true", "acme/hq/b ending false", "acme/hq/c revoked false"];
     assert_eq!(fabric.listed(70 * DAY, Some("acme")), expected);
+    assert_eq!(fabric.listed(DAY, Some("acme"))[0], "acme/hq/a future true", "the clock was set back");
     assert_eq!(fabric.listed(91 * DAY, Some("beta")), ["beta/hq/d expired false"]);
 
     // Release 0.6.0 writes no first line.
