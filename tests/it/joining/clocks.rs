@@ -1,6 +1,5 @@
 //! Certificates and bundles from a clock that was ahead.
 
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::net::TcpStream;
 
@@ -39,22 +38,16 @@ fn a_controller_that_started_with_its_clock_ahead_repairs_its_files() {
 
 #[test]
 fn the_date_of_http_answers_follows_a_clock_that_is_set_back() {
-    let hub = Hub::start(&[]);
-    // Each thread of the broker has its own cached date, so one request would prove nothing.
-    let days = || {
-        let day = |_| {
-            let mut stream = TcpStream::connect(hub.broker.ops()).unwrap();
-            stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-            let answer = std::io::read_to_string(stream).unwrap();
-            answer.split_once("date: ").unwrap().1[.."Thu, 01 Jan 1970".len()].to_owned()
-        };
-        (0..20).map(day).collect::<BTreeSet<_>>()
+    // Each thread would have its own cached date.
+    let hub = Hub::start_with(&[], &["runtime_threads=1"]);
+    let date_after = |days: i64| {
+        hub.machine.set_day(days);
+        let mut stream = TcpStream::connect(hub.broker.ops()).unwrap();
+        stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        let answer = std::io::read_to_string(stream).unwrap();
+        answer.split_once("date: ").unwrap().1[.."Thu, 01 Jan 1970".len()].to_owned()
     };
-    let today = days();
-    hub.machine.set_day(5);
-    let ahead = eventually_blocking("a later date", || Some(days()).filter(|days| days.is_disjoint(&today)));
-    hub.machine.set_day(0);
-    eventually_blocking("the date of today", || days().is_disjoint(&ahead).then_some(()));
+    assert_ne!(date_after(5), date_after(0));
 }
 
 #[test]
