@@ -50,7 +50,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             out.json(&serde_json::to_value(client)?)?;
         }
     } else if clients.is_empty() {
-        note("there is no such client");
+        note(if args.state.is_empty() { "there is no client" } else { "no client is in such a state" });
     } else {
         out.table(&["CLIENT", "STATE", "EXPIRES", "RENEWED"], &Vec::from_iter(clients.iter().flat_map(rows)))?;
         if clients.iter().any(|client| !client.earlier_keys.is_empty()) {

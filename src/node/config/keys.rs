@@ -232,7 +232,8 @@ pub const KEYS: &[Key] = &[
         Kind::Size { min: MQTT_RECORD_BYTES_DEFAULT as u64, max: MQTT_RECORD_BYTES_MAX as u64 },
         Presence::Default("4KiB"),
         "Size of the largest TLS record that `mqtt_port` sends, in bytes. Larger records make bursts cheaper for the \
-         broker and its subscribers. Raise it only if each device has a buffer of that size, or asks for smaller records.",
+         broker and its subscribers. Raise it only if each device has a buffer of that size, or asks for smaller records. \
+         A change needs a restart. Example: `mqtt_record_bytes = \"16KiB\"`.",
     ),
     Key::port(
         Listener::Single,
