@@ -20,7 +20,7 @@ Examples:
 
 Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
 A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.
-It is 'future' if it was issued while the clock was ahead, and has not begun yet.
+The state is 'future' if a certificate has not begun yet, because the clock was ahead when it was issued.
 The state is 'unknown' while a restored controller lacks the tenant's newest rules.";
 
 /// Arguments of `glocal clients`.
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             out.json(&serde_json::to_value(client)?)?;
         }
     } else if clients.is_empty() {
-        note(if args.state.is_empty() { "there is no client" } else { "no client is in such a state" });
+        note(if args.state.is_empty() { "there is no such client" } else { "no client is in such a state" });
     } else {
         out.table(&["CLIENT", "STATE", "EXPIRES", "RENEWED"], &Vec::from_iter(clients.iter().flat_map(rows)))?;
         if clients.iter().any(|client| !client.earlier_keys.is_empty()) {
