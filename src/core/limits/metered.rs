@@ -16,6 +16,14 @@ pub const METERED_LEASE_MS: u64 = 3 * METERED_REST_MS;
 /// Least time between two batches of a source or of a site's MQTT messages that are not full, in milliseconds. A batch and its
 /// confirmation cost a kilobyte besides their messages.
 pub const METERED_LINGER_MS: u64 = 4_000;
+/// Time by which a batch of a site's MQTT messages may be early or late, in milliseconds. It leaves with a message that comes in this
+/// time, and so shares the packets of that message's live copy.
+pub const METERED_LINGER_SLACK_MS: u64 = 500;
+/// Time for which the first frame after a pause waits for others to share its packet, in milliseconds. Most commits take less. After
+/// 25 ms, QUIC would acknowledge the peer's packet in one of its own.
+pub const METERED_PACKET_LINGER_MS: u64 = 20;
+/// Least time without frames that counts as such a pause, in milliseconds.
+pub const METERED_PAUSE_MS: u64 = 500;
 /// Longest pause of a copy that its origin refuses, in milliseconds.
 pub const METERED_REFUSAL_MS_MAX: u64 = 60_000;
 /// Longest time between two calls of a broker to its controller, in seconds. Each call costs a handshake of about 10 kB.

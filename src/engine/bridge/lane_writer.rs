@@ -9,6 +9,7 @@ use glocal_core::hash::fnv1a;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
 use glocal_core::name::Class;
+use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::queue::sched::Slice;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
@@ -17,6 +18,10 @@ use hashbrown::HashMap;
 
 use crate::shared::Shared;
 use crate::shared::link::{EdgeLanes, Link};
+
+mod linger;
+
+use linger::Linger;
 
 /// Bytes for one data stream.
 #[derive(Debug)]
@@ -34,7 +39,7 @@ pub struct StreamWrite {
 pub enum Due {
     /// Write this data now.
     Writes(Vec<StreamWrite>),
-    /// The edge is shaped and may not send before this time.
+    /// The edge is shaped or metered, and may not send before this time.
     Later(Time),
 }
 
@@ -53,6 +58,7 @@ pub struct LaneWriter {
     joined: BytesMut,
     /// Bytes of slice headers written since the last [`Self::next`].
     head_bytes: usize,
+    linger: Linger,
 }
 
 /// Memory allocated at once for joined parts, in bytes. It keeps the list of pieces that quinn searches for every packet
@@ -60,7 +66,7 @@ pub struct LaneWriter {
 const JOINED_BYTES: usize = 64 * 1024;
 
 impl LaneWriter {
-    /// Like [`Self::fill`], but reports when a shaped edge may send again. Returns `None` if nothing is queued. After
+    /// Like [`Self::fill`], but reports when a shaped or metered edge may send again. Returns `None` if nothing is queued. After
     /// [`Due::Later`] the caller must arrange its own wake-up, since pushes do not wake it; see
     /// [`glocal_core::queue::inbox::Inbox::poll_drain`].
     pub fn next(
@@ -71,7 +77,14 @@ impl LaneWriter {
         now: Time,
         max_bytes: usize,
     ) -> Option<Due> {
+        let is_metered = link.edge().is_metered();
+        if is_metered && let Some(until) = self.linger.waits_until(now) {
+            return Some(Due::Later(until));
+        }
         let writes = self.fill(link, lanes, shared, now, max_bytes);
+        if is_metered && !writes.is_empty() {
+            self.linger.wrote(lanes.is_empty(), now);
+        }
         let heads = std::mem::take(&mut self.head_bytes);
         if lanes.sched().shaped_rate().is_some() {
             // The scheduler has charged the content of the slices. Slice headers and packet overhead come on top.

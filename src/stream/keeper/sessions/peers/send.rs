@@ -7,7 +7,8 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
     COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX, METERED_LINGER_MS,
-    MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
+    METERED_LINGER_SLACK_MS, MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX,
+    MQTT_PEER_WINDOW_BYTES_MIN,
 };
 use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
@@ -56,7 +57,7 @@ pub(super) struct Sending {
     shrinks_at: Time,
     /// Time before which only a full batch leaves.
     lingers_until: Time,
-    /// Time for which a site on a metered edge gathers messages after a batch, in milliseconds; otherwise 0.
+    /// Longest time for which a site on a metered edge gathers messages after a batch, in milliseconds; otherwise 0.
     gather_ms: u64,
     /// End of that time.
     gathers_until: Time,
@@ -78,8 +79,10 @@ impl Trend {
 
 impl Sending {
     pub(super) fn note_appended(&mut self, bytes: u64, is_message: bool, now: Time) {
-        if !is_message {
-            // A new subscription waits for the answer to its filter.
+        // The live copy of a message leaves now, and a batch that is nearly due can share its packet.
+        let is_nearly_due = now.plus_millis(2 * METERED_LINGER_SLACK_MS) >= self.gathers_until;
+        // A new subscription waits for the answer to its filter.
+        if is_nearly_due || !is_message {
             self.gathers_until = now;
         }
         self.trend.advance(now);
@@ -185,7 +188,7 @@ impl Sessions {
             fastest_ms: u64::from(u32::MAX),
             shrinks_at: now,
             lingers_until: now,
-            gather_ms: if gathers { METERED_LINGER_MS } else { 0 },
+            gather_ms: if gathers { METERED_LINGER_MS + METERED_LINGER_SLACK_MS } else { 0 },
             gathers_until: now,
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
