@@ -153,7 +153,7 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
     changed(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
-    if !after.sites().is_empty() {
+    if !after.sites().is_empty() || after.metered_edges().next().is_some() {
         let compression = |section: &Section| if section.compresses() { "on" } else { "off" };
         changed(lines, &format!("{tenant}: compression"), &compression(before), &compression(after));
     }

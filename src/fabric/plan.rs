@@ -211,7 +211,7 @@ pub struct TenantPlan {
     pub sealed_at: Vec<NodeId>,
     /// Terms on which its stores keep MQTT sessions, or `None` if all sessions are in memory.
     pub mqtt: Option<MqttTerms>,
-    /// True if its stores compress what they send each other. `None` means yes, unless it is sealed.
+    /// True if its stores compress what they send each other, and metered edges the heads of its messages. `None` means yes, unless it is sealed.
     pub compress: Option<bool>,
 }
 

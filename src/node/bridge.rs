@@ -32,6 +32,7 @@ use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_engine::bridge::allowance::Allowance;
 use glocal_engine::bridge::handshake::{HandshakeError, check_hello, hello};
 use glocal_engine::bridge::lane_reader::{Carries, Incoming};
+use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
 use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_DEDICATED, FEATURE_METERED, Ready};
@@ -390,10 +391,11 @@ async fn carry(
     let (path, to_answer) =
         Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().is_metered());
     let path = Arc::new(path);
+    let lane_writer = if link.edge().is_metered() { LaneWriter::metered(features) } else { LaneWriter::default() };
     let write = async {
         match &queues {
-            Some(queues) => match dedicated::pump(context, link, queues).await {},
-            None => writer::run(context, connection, link, &path).await,
+            Some(queues) => match dedicated::pump(context, link, queues, lane_writer).await {},
+            None => writer::run(context, connection, link, &path, lane_writer).await,
         }
     };
     let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path };

@@ -54,6 +54,9 @@ pub const FEATURE_PATH_PROBE: u64 = 2;
 /// Bit of [`BridgeHello::features`]: the dialler asks for the timing of a metered edge, or the accepter agrees.
 pub const FEATURE_METERED: u64 = 4;
 
+/// Bit of [`BridgeHello::features`]: the sender reads [delta slices](crate::slice::DeltaWriter).
+pub const FEATURE_DELTAS: u64 = 8;
+
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {
         /// Body of a control frame.

@@ -12,9 +12,10 @@
 
 use bytes::BytesMut;
 use glocal_core::limits::{EXT_BYTES_MAX, HEADERS_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING, QUALIFIED_BYTES_MAX};
+use glocal_core::mqtt::message::mark_at;
 use glocal_core::name::Class;
 
-use crate::ext::ExtBlock;
+use crate::ext::{ExtBlock, entry_lengths};
 pub use crate::layout::DataKind;
 use crate::layout::LEN_BYTES;
 use crate::{EncodeError, FrameError};
@@ -33,6 +34,9 @@ pub const PREFIX_BYTES: usize = 16;
 pub const HEAD_BYTES_MAX: usize = PREFIX_BYTES + SEQ_BYTES + TTL_BYTES;
 /// Class byte of a publish in the session's default class.
 pub const CLASS_DEFAULT: u8 = 0xff;
+
+/// Length of each field into which [`Prefix::field_lengths`] cuts a mark.
+const MARK_FIELD_BYTES: usize = 4;
 
 const FLAG_SEQ: u8 = 0x01;
 const FLAG_TTL: u8 = 0x02;
@@ -99,6 +103,33 @@ impl Prefix {
     /// Returns true if a sequence number follows the prefix.
     pub(crate) const fn has_seq(&self) -> bool {
         self.flags & FLAG_SEQ != 0
+    }
+
+    /// Returns the lengths of the fields before the payload, in order. Numbers that seldom change count as one field. Counters,
+    /// which are `seq` and the mark of a live copy, count as several. The list ends at an extension that is not whole in `head`,
+    /// the frame's beginning.
+    pub(crate) fn field_lengths(&self, head: &[u8]) -> Vec<usize> {
+        // The fields are `len`, `kind` to `hops`, `name_len`, and the other lengths.
+        let mut lengths = vec![LEN_BYTES, 4, 2, 6];
+        if self.has_seq() {
+            lengths.extend([1, SEQ_BYTES - 1]);
+        }
+        if self.flags & FLAG_TTL != 0 {
+            lengths.push(TTL_BYTES);
+        }
+        let after_numbers = head.get(head_bytes(self.flags)..).unwrap_or_default();
+        lengths.extend(entry_lengths(after_numbers.get(..self.ext_bytes).unwrap_or(after_numbers)));
+        let name_at = head_bytes(self.flags) + self.ext_bytes;
+        if lengths.iter().sum::<usize>() < name_at {
+            return lengths;
+        }
+
+        let headers_at = name_at + self.name_bytes + self.reply_bytes;
+        let headers = head.get(headers_at..headers_at + self.headers_bytes).unwrap_or_default();
+        let mark = mark_at(headers).and_then(|at| headers.get(at..)).unwrap_or_default();
+        lengths.extend([self.name_bytes, self.reply_bytes, self.headers_bytes - mark.len()]);
+        lengths.extend(mark.chunks(MARK_FIELD_BYTES).map(<[u8]>::len));
+        lengths
     }
 }
 

@@ -103,6 +103,9 @@ pub enum FrameError {
     /// The open header of a lane does not contain a valid tenant id.
     #[error("lane opened for no tenant id")]
     BadLaneTenant,
+    /// The pieces of a delta slice are malformed, or make no head within its limit.
+    #[error("delta slice is malformed")]
+    BadDelta,
 }
 
 impl FrameError {
@@ -131,6 +134,7 @@ impl FrameError {
             Self::BadSliceFlags(_) => "bad-slice-flags",
             Self::LaneZero => "lane-zero",
             Self::BadLaneTenant => "bad-lane-tenant",
+            Self::BadDelta => "bad-delta",
         }
     }
 }

@@ -75,6 +75,15 @@ const fn allowed(kind: DataKind) -> u16 {
     }
 }
 
+/// Returns the length of each complete extension in `bytes`, with its type and length.
+pub(crate) fn entry_lengths(mut bytes: &[u8]) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let (_, value, rest) = take_entry(bytes)?;
+        bytes = rest;
+        Some(ENTRY_BYTES + value.len())
+    })
+}
+
 /// Validated extensions of one data frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExtBlock<'a> {

@@ -21,7 +21,7 @@ use crate::ext::ExtBuilder;
 use crate::frame::{Next, next_frame};
 use crate::layout::DataKind;
 use crate::layout::FrameLimits;
-use crate::slice::{OpenHeader, SliceEvent, SliceHeader, SliceKind, SliceReader, probe_slice};
+use crate::slice::{DeltaWriter, OpenHeader, SliceEvent, SliceHeader, SliceKind, SliceReader, probe_slice};
 
 const FILE: &str = include_str!("golden/v1.txt");
 const LIMITS: FrameLimits = FrameLimits::open(1024 * 1024);
@@ -302,6 +302,13 @@ pub(crate) fn data_frames() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// Returns two frames that differ only in `seq`.
+fn similar_frames() -> Vec<u8> {
+    let head = DataHead::new(DataKind::Relay, Some(Class::Tele));
+    let frame = |seq| data_bytes(&DataHead { seq: Some(seq), ..head }, &ExtBuilder::new(), [b"a.b", b"", b"", b"hi"]);
+    [frame(1), frame(2)].concat()
+}
+
 fn slices() -> Vec<(&'static str, Vec<u8>)> {
     let open = OpenHeader { class: Class::Tele, tenant: "tenantA" };
     let header = |lane, len, kind| {
@@ -326,6 +333,11 @@ fn slices() -> Vec<(&'static str, Vec<u8>)> {
             let mut probe = BytesMut::new();
             probe_slice(0x0102_0304_0506_0708, &mut probe);
             probe.to_vec()
+        }),
+        ("slice-deltas", {
+            let mut deltas = BytesMut::new();
+            DeltaWriter::default().write(1, &similar_frames(), &mut deltas).expect("samples fit");
+            deltas.to_vec()
         }),
     ]
 }
@@ -426,7 +438,12 @@ fn golden_slices_read_as_events() {
     for event in expected {
         assert_eq!(reader.next_event(&mut stream), Ok(Some(event)));
     }
-    assert_eq!(reader.next_event(&mut stream), Ok(None));
+    let mut expanded = Vec::new();
+    while let Some(event) = reader.next_event(&mut stream).expect("golden") {
+        let SliceEvent::Data { lane: 1, bytes } = event else { panic!("{event:?}") };
+        expanded.extend_from_slice(&bytes);
+    }
+    assert_eq!(expanded, similar_frames());
     assert!(reader.is_between_slices());
 }
 

@@ -3,11 +3,14 @@
 //!
 //! A slice is `lane u32 · len u32 · flags u8 (1 open, 2 reset) · 0[3]`, little-endian, then `len` bytes. An open slice begins with
 //! `class u8 · tenant_len u8 · tenant`, which `len` includes; a reset slice is empty. A lane for granted messages is opened with
-//! flags 1 and 8. A probe (flag 4, lane 0) has 8 bytes, its number.
+//! flags 1 and 8. A probe (flag 4, lane 0) has 8 bytes, its number. A [delta slice](DeltaWriter) (flag 16) has data of its lane in a
+//! shorter form.
 //!
 //! [`SliceReader`] decodes one stream without delaying or copying payload. [`LaneBuffer`] reassembles the frames of one
 //! lane and copies only frames that span several chunks. Both allocate memory only for received bytes. The bridge
 //! manages the lanes, their permissions and their total memory.
+
+use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::limits::{LABEL_BYTES_MAX, SLICE_BYTES_MAX};
@@ -16,6 +19,10 @@ use glocal_core::name::Class;
 use crate::frame::peek;
 use crate::layout::FrameLimits;
 use crate::{EncodeError, FrameError};
+
+mod delta;
+
+pub use delta::DeltaWriter;
 
 /// Length of a slice's header.
 pub const SLICE_HEADER_BYTES: usize = 12;
@@ -28,15 +35,21 @@ const FLAG_OPEN: u8 = 1;
 const FLAG_RESET: u8 = 2;
 const FLAG_PROBE: u8 = 4;
 const FLAG_GRANTED: u8 = 8;
+const FLAG_DELTA: u8 = 16;
 const FLAGS_OPEN_GRANTED: u8 = FLAG_OPEN | FLAG_GRANTED;
 /// Length of a probe's number.
 const PROBE_BYTES: usize = 8;
+/// Length of the longest part that a reader must have whole.
+const SCRATCH_BYTES: usize = delta::ENCODED_ROOM_BYTES;
+const _: () = assert!(OPEN_HEADER_BYTES_MAX <= SCRATCH_BYTES);
 
 /// Kind of a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SliceKind {
     /// Data of the lane.
     Data,
+    /// Data of the lane, whose beginning refers to the previous slice of this kind.
+    Delta,
     /// Start of a lane, optionally with its first data.
     Open,
     /// Start of a lane for granted messages, optionally with its first data.
@@ -51,6 +64,7 @@ impl SliceKind {
     const fn flags(self) -> u8 {
         match self {
             Self::Data => 0,
+            Self::Delta => FLAG_DELTA,
             Self::Open => FLAG_OPEN,
             Self::OpenGranted => FLAGS_OPEN_GRANTED,
             Self::Reset => FLAG_RESET,
@@ -83,6 +97,7 @@ impl SliceHeader {
             len: u32::from_le_bytes([l0, l1, l2, l3]),
             kind: match flags {
                 0 => SliceKind::Data,
+                FLAG_DELTA => SliceKind::Delta,
                 FLAG_OPEN => SliceKind::Open,
                 FLAGS_OPEN_GRANTED => SliceKind::OpenGranted,
                 FLAG_RESET => SliceKind::Reset,
@@ -119,7 +134,7 @@ impl SliceHeader {
 
     fn has_good_length(&self) -> bool {
         let shortest = match self.kind {
-            SliceKind::Data => 1,
+            SliceKind::Data | SliceKind::Delta => 1,
             // A tenant id has at least one byte.
             SliceKind::Open | SliceKind::OpenGranted => OPEN_FIXED_BYTES + 1,
             SliceKind::Reset => return self.len == 0,
@@ -198,7 +213,7 @@ pub enum SliceEvent<'a> {
         /// True if the lane is for granted messages.
         is_granted: bool,
     },
-    /// Data of a lane. Never empty; shares memory with the received chunk.
+    /// Data of a lane. Never empty; shares memory with the received chunk, unless it is the head of a delta slice.
     Data {
         /// Lane.
         lane: u32,
@@ -222,14 +237,17 @@ pub enum SliceEvent<'a> {
 pub struct SliceReader {
     state: State,
     /// Part of an incomplete header, or the last reported open header.
-    scratch: [u8; OPEN_HEADER_BYTES_MAX],
+    scratch: [u8; SCRATCH_BYTES],
     filled: usize,
+    /// Last head of each lane that has had a delta slice. The bridge limits their number: it ends at data of a lane that is not open.
+    heads: BTreeMap<u32, Bytes>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
     Header,
     Open { lane: u32, len: usize, is_granted: bool },
+    Delta { lane: u32, len: usize },
     Data { lane: u32, left: usize },
     Probe,
 }
@@ -244,14 +262,14 @@ impl SliceReader {
     /// Makes a reader for the start of a stream.
     #[must_use]
     pub const fn new() -> Self {
-        Self { state: State::Header, scratch: [0; OPEN_HEADER_BYTES_MAX], filled: 0 }
+        Self { state: State::Header, scratch: [0; SCRATCH_BYTES], filled: 0, heads: BTreeMap::new() }
     }
 
     /// Removes the next event from the front of `chunk`. Returns `None` if the chunk ends before an event is complete. The reader must
     /// not be used after an error.
     ///
     /// # Errors
-    /// Errors of [`SliceHeader::decode`] and [`OpenHeader::decode`].
+    /// Errors of [`SliceHeader::decode`] and [`OpenHeader::decode`], and [`FrameError::BadDelta`].
     pub fn next_event(&mut self, chunk: &mut Bytes) -> Result<Option<SliceEvent<'_>>, FrameError> {
         loop {
             match self.state {
@@ -262,9 +280,13 @@ impl SliceReader {
                     let len = len as usize;
                     match kind {
                         SliceKind::Data => self.state = State::Data { lane, left: len },
+                        SliceKind::Delta => self.state = State::Delta { lane, len },
                         SliceKind::Open => self.state = State::Open { lane, len, is_granted: false },
                         SliceKind::OpenGranted => self.state = State::Open { lane, len, is_granted: true },
-                        SliceKind::Reset => return Ok(Some(SliceEvent::Reset { lane })),
+                        SliceKind::Reset => {
+                            self.heads.remove(&lane);
+                            return Ok(Some(SliceEvent::Reset { lane }));
+                        }
                         SliceKind::Probe => self.state = State::Probe,
                     }
                 }
@@ -276,6 +298,10 @@ impl SliceReader {
                     let bytes = self.scratch.get(..open_bytes).ok_or(FrameError::Truncated)?;
                     let (OpenHeader { class, tenant }, _) = OpenHeader::decode(bytes)?;
                     return Ok(Some(SliceEvent::Open { lane, class, tenant, is_granted }));
+                }
+                State::Delta { lane, len } => {
+                    let head = self.read_head(chunk, lane, len)?;
+                    return Ok(head.map(|bytes| SliceEvent::Data { lane, bytes }));
                 }
                 State::Probe => {
                     let Some(id) = self.fill::<PROBE_BYTES>(chunk) else { return Ok(None) };
@@ -321,6 +347,22 @@ impl SliceReader {
             return Err(FrameError::Truncated);
         }
         Ok(self.fill_to(open_bytes, chunk).then_some(open_bytes))
+    }
+
+    /// Collects the pieces of a delta slice in the scratch space. Returns the head that they make.
+    fn read_head(&mut self, chunk: &mut Bytes, lane: u32, slice_bytes: usize) -> Result<Option<Bytes>, FrameError> {
+        let Some([pieces_bytes]) = self.fill(chunk) else { return Ok(None) };
+        let encoded_bytes = 1 + usize::from(pieces_bytes);
+        let left = slice_bytes.checked_sub(encoded_bytes).ok_or(FrameError::BadDelta)?;
+        if !self.fill_to(encoded_bytes, chunk) {
+            return Ok(None);
+        }
+        self.filled = 0;
+        self.state = State::after(lane, left);
+        let pieces = self.scratch.get(1..encoded_bytes).ok_or(FrameError::BadDelta)?;
+        let head = self.heads.entry(lane).or_default();
+        *head = delta::expand(pieces, head)?;
+        Ok(Some(head.clone()))
     }
 
     /// Moves bytes from the chunk until the scratch space has `wanted` bytes. Returns true if it has.

@@ -14,7 +14,7 @@ pub const METERED_REST_MS: u64 = 600_000;
 /// Time after which one end forgets the other's interest or copy without such an exchange, in milliseconds.
 pub const METERED_LEASE_MS: u64 = 3 * METERED_REST_MS;
 /// Least time between two batches of a source or of a site's MQTT messages that are not full, in milliseconds. A batch and its
-/// confirmation cost a kilobyte besides their messages.
+/// confirmation cost several packets besides their messages.
 pub const METERED_LINGER_MS: u64 = 4_000;
 /// Time by which a batch of a site's MQTT messages may be early or late, in milliseconds. It leaves with a message that comes in this
 /// time, and so shares the packets of that message's live copy.
@@ -24,6 +24,8 @@ pub const METERED_LINGER_SLACK_MS: u64 = 500;
 pub const METERED_PACKET_LINGER_MS: u64 = 20;
 /// Least time without frames that counts as such a pause, in milliseconds.
 pub const METERED_PAUSE_MS: u64 = 500;
+/// Maximum size of a frame's head in a delta slice, in bytes. Both ends keep the last one of each lane. An offset in it fits one byte.
+pub const DELTA_HEAD_BYTES_MAX: usize = 250;
 /// Longest pause of a copy that its origin refuses, in milliseconds.
 pub const METERED_REFUSAL_MS_MAX: u64 = 60_000;
 /// Longest time between two calls of a broker to its controller, in seconds. Each call costs a handshake of about 10 kB.

@@ -177,11 +177,23 @@ pub fn marked(block: &[u8], Mark { takers, session, id }: Mark) -> Vec<u8> {
 #[must_use]
 pub fn mark_of(block: &[u8]) -> Option<Mark> {
     let lines = block.strip_suffix(b"\r\n\r\n")?;
-    let last = lines.get(memchr::memrchr(b'\n', lines)? + 1..)?;
+    let last = lines.get(last_line_at(lines)?..)?;
     let (letter, numbers) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
     let (session, id) = std::str::from_utf8(numbers).ok()?.split_once('.')?;
     let takers = if *letter == b'a' { Takers::All } else { Takers::Persistent };
     Some(Mark { takers, session: u64::from_str_radix(session, 16).ok()?, id: u64::from_str_radix(id, 16).ok()? })
+}
+
+/// Returns the offset of the mark in a header block that has one.
+#[must_use]
+pub fn mark_at(block: &[u8]) -> Option<usize> {
+    mark_of(block)?;
+    last_line_at(block.strip_suffix(b"\r\n\r\n")?)
+}
+
+#[inline]
+fn last_line_at(lines: &[u8]) -> Option<usize> {
+    Some(memchr::memrchr(b'\n', lines)? + 1)
 }
 
 #[cfg(test)]
@@ -208,5 +220,6 @@ mod tests {
         assert_eq!([mark_of(&once), mark_of(&marked(&once, second))], [Some(first), Some(second)]);
         assert_eq!(mark_of(b"NATS/1.0\r\nGlocal-Mqtt-Queued: a1.2\r\nA: b\r\n\r\n"), None);
         assert_eq!(mark_of(b""), None);
+        assert_eq!([mark_at(&once), mark_at(b"NATS/1.0\r\nA: b\r\n\r\n")], [Some(10), None]);
     }
 }

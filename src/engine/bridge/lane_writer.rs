@@ -3,6 +3,8 @@
 //!
 //! Small parts are copied into one buffer. QUIC walks a stream's unacknowledged pieces for every packet, so thousands
 //! of small pieces cost several times as much as one more copy.
+//!
+//! On a metered edge, frames wait for others to share their packet, and their heads travel as differences from the previous one.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::hash::fnv1a;
@@ -11,9 +13,10 @@ use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, S
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::queue::sched::Slice;
-use glocal_core::tenant::Tenants;
+use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
-use glocal_wire::slice::{OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
+use glocal_wire::control::FEATURE_DELTAS;
+use glocal_wire::slice::{DeltaWriter, OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
 use hashbrown::HashMap;
 
 use crate::shared::Shared;
@@ -47,6 +50,7 @@ pub enum Due {
 struct OutLane {
     id: u32,
     used: Time,
+    deltas: DeltaWriter,
 }
 
 /// Lanes that this side has opened on one bridge, or on the tenants' connections beside it.
@@ -58,7 +62,9 @@ pub struct LaneWriter {
     joined: BytesMut,
     /// Bytes of slice headers written since the last [`Self::next`].
     head_bytes: usize,
-    linger: Linger,
+    /// `Some` on a metered edge.
+    linger: Option<Linger>,
+    writes_deltas: bool,
 }
 
 /// Memory allocated at once for joined parts, in bytes. It keeps the list of pieces that quinn searches for every packet
@@ -66,6 +72,12 @@ pub struct LaneWriter {
 const JOINED_BYTES: usize = 64 * 1024;
 
 impl LaneWriter {
+    /// Creates the writer of a metered edge. `features` are those in the peer's hello.
+    #[must_use]
+    pub fn metered(features: u64) -> Self {
+        Self { linger: Some(Linger::default()), writes_deltas: features & FEATURE_DELTAS != 0, ..Self::default() }
+    }
+
     /// Like [`Self::fill`], but reports when a shaped or metered edge may send again. Returns `None` if nothing is queued. After
     /// [`Due::Later`] the caller must arrange its own wake-up, since pushes do not wake it; see
     /// [`glocal_core::queue::inbox::Inbox::poll_drain`].
@@ -77,13 +89,12 @@ impl LaneWriter {
         now: Time,
         max_bytes: usize,
     ) -> Option<Due> {
-        let is_metered = link.edge().is_metered();
-        if is_metered && let Some(until) = self.linger.waits_until(now) {
+        if let Some(until) = self.linger.as_mut().and_then(|linger| linger.waits_until(now)) {
             return Some(Due::Later(until));
         }
         let writes = self.fill(link, lanes, shared, now, max_bytes);
-        if is_metered && !writes.is_empty() {
-            self.linger.wrote(lanes.is_empty(), now);
+        if let Some(linger) = self.linger.as_mut().filter(|_| !writes.is_empty()) {
+            linger.wrote(lanes.is_empty(), now);
         }
         let heads = std::mem::take(&mut self.head_bytes);
         if lanes.sched().shaped_rate().is_some() {
@@ -134,6 +145,10 @@ impl LaneWriter {
                 writes.push(StreamWrite { tenant: key, stream, parts: Vec::new() });
             }
             let before = self.joined.len();
+            if self.writes_deltas && self.write_deltas(&slice, tenant, now) {
+                filled += self.joined.len() - before;
+                continue;
+            }
             self.write_header(slice.tenant, slice.class, tenant.id().as_str(), slice.bytes, now);
             filled += self.joined.len() - before + slice.bytes;
             self.join(writes.last_mut());
@@ -141,6 +156,19 @@ impl LaneWriter {
         self.finish_part(writes.last_mut());
         lanes.count_drops(&tenants);
         writes
+    }
+
+    /// Writes the parts of a slice as delta slices. Returns false if it needs the plain form.
+    fn write_deltas(&mut self, slice: &Slice, tenant: &Tenant, now: Time) -> bool {
+        // Their sizes show which fields repeat, so a tenant without compression gets none.
+        if !slice.begins_frame || !tenant.section().compresses() {
+            return false;
+        }
+        let Some(lane) = self.lanes.get_mut(&(slice.tenant, slice.class)) else { return false };
+        lane.used = now;
+        let written = lane.deltas.write(lane.id, &self.parts.concat(), &mut self.joined);
+        debug_assert!(written.is_ok(), "slices are cut to leave room for the open header: {written:?}");
+        true
     }
 
     /// Drops a slice of a tenant that the edge no longer carries, and all other queued data of that tenant.
@@ -198,7 +226,8 @@ impl LaneWriter {
             }
             None => {
                 self.newest_lane += 1;
-                self.lanes.insert((tenant, class), OutLane { id: self.newest_lane, used: now });
+                let lane = OutLane { id: self.newest_lane, used: now, deltas: DeltaWriter::default() };
+                self.lanes.insert((tenant, class), lane);
                 let kind = if tenant.is_granted() { SliceKind::OpenGranted } else { SliceKind::Open };
                 (self.newest_lane, kind, open.encoded_bytes())
             }

@@ -45,8 +45,10 @@ impl Queued {
         if self.id != 0 || !self.is_far() {
             return self;
         }
-        let numbers = [message.incarnation, publisher.id(), message.destination.class().index() as u64, message.seq];
-        Self { id: fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes)), ..self }
+        let numbers = [message.incarnation, publisher.id(), message.destination.class().index() as u64];
+        let first = fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes));
+        // Consecutive ids cost fewer bytes than unrelated ones, in a packed batch and on a metered edge.
+        Self { id: first.wrapping_add(message.seq), ..self }
     }
 
     /// Returns the mark for the live copy of a session's message, if it needs one.

@@ -22,7 +22,13 @@ pub(super) const FILL_BYTES: usize = 64 * 1024;
 pub(super) const SWEEP: Duration = Duration::from_secs(10);
 
 /// Writes the contents of the lanes until the connection fails.
-pub(super) async fn run(context: &Context, connection: &quinn::Connection, link: &Link, path: &Path) -> Ended {
+pub(super) async fn run(
+    context: &Context,
+    connection: &quinn::Connection,
+    link: &Link,
+    path: &Path,
+    mut writer: LaneWriter,
+) -> Ended {
     let mut streams = Vec::with_capacity(BRIDGE_STREAMS);
     for _ in 0..BRIDGE_STREAMS {
         match connection.open_uni().await {
@@ -30,7 +36,6 @@ pub(super) async fn run(context: &Context, connection: &quinn::Connection, link:
             Err(error) => return closed(&error),
         }
     }
-    let mut writer = LaneWriter::default();
     let mut rest = FineTimer::new(context.clock);
     let Some(window) = Window::of(connection) else { return without_window() };
     let mut sweep = tokio::time::interval(SWEEP);

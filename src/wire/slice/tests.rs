@@ -28,7 +28,7 @@ fn read(bytes: &[u8]) -> Result<Vec<String>, FrameError> {
 fn slice_headers_are_checked() {
     let max = u32::try_from(SLICE_BYTES_MAX).unwrap();
     assert_eq!(read(&header(0, 1, 0)), Err(FrameError::LaneZero));
-    for flags in (3..=u8::MAX).filter(|flags| ![FLAG_PROBE, FLAGS_OPEN_GRANTED].contains(flags)) {
+    for flags in (3..=u8::MAX).filter(|flags| ![FLAG_PROBE, FLAGS_OPEN_GRANTED, FLAG_DELTA].contains(flags)) {
         assert_eq!(read(&header(1, 1, flags)), Err(FrameError::BadSliceFlags(flags)));
     }
     for at in 9..12 {

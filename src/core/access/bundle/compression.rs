@@ -1,10 +1,11 @@
-//! A tenant's setting in the signed rules that says whether its stream stores may compress the data that they send each other.
+//! A tenant's setting in the signed rules that says whether brokers may compress its data: the batches between stores, and the heads of
+//! messages on metered edges.
 
 use super::extensions::COMPRESSION;
 use super::{Extension, Section};
 
 impl Section {
-    /// Returns true if the tenant's stores may compress what they send each other.
+    /// Returns true if brokers may compress what they send each other for the tenant.
     ///
     /// Sizes then tell something about the contents, also to a relay. So the default is off for a sealed tenant.
     #[must_use]

@@ -64,6 +64,7 @@ pub(super) struct ClassSlice {
     pub(super) bytes: usize,
     /// Number of messages that end in it.
     pub(super) contents: super::lane::Contents,
+    pub(super) begins_frame: bool,
     pub(super) ends_frame: bool,
 }
 
@@ -259,13 +260,14 @@ impl ClassQueue {
             let cut = Cut { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
             let lane = self.lane_mut(class);
             let mut aged = Lost::default();
+            let begins_frame = !lane.is_mid_frame();
             let (bytes, contents) = lane.take(cut, class == Class::Live, now, out, &mut aged);
             let ends_frame = !lane.is_mid_frame();
             let emptied = lane.is_empty();
             drops.add(tenant, class, DropReason::Aged, aged);
             self.spend(class, bytes, emptied);
             if bytes > 0 {
-                return Some(ClassSlice { class, bytes, contents, ends_frame });
+                return Some(ClassSlice { class, bytes, contents, begins_frame, ends_frame });
             }
         }
         None

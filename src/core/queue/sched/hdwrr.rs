@@ -95,6 +95,8 @@ pub struct Slice {
     pub bytes: usize,
     /// Those of them that belong to messages, and not to the brokers' own frames.
     pub message_bytes: usize,
+    /// False if the slice continues the frame in which the lane's previous one has ended.
+    pub begins_frame: bool,
 }
 
 /// Queues of one edge.
@@ -304,6 +306,7 @@ impl Hdwrr {
                     class: slice.class,
                     bytes: slice.bytes,
                     message_bytes: slice.contents.message_bytes,
+                    begins_frame: slice.begins_frame,
                 });
             }
         }

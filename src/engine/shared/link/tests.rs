@@ -9,6 +9,7 @@ use glocal_core::limits::{PACKET_BYTES_DEFAULT, PACKET_OVERHEAD_BYTES};
 use glocal_core::name::{Destination, RawName};
 use glocal_core::queue::sched::ClassConfig;
 use glocal_core::quota::rate::TokenBucket;
+use glocal_wire::control::FEATURE_DELTAS;
 use glocal_wire::slice::{SliceEvent, SliceReader};
 use proptest::prelude::*;
 
@@ -20,12 +21,15 @@ use crate::deliver::reliable;
 use crate::message::{Message, TargetGroups};
 use crate::testing::{Got, NOW, Node, arrive, principal, subscribe};
 
+mod metered;
+
 const TENANTS: [&str; 2] = ["tenantA", "private"];
 
 /// Region-a sends to the global broker over bridges that fail and reconnect.
 struct Bridge {
     from: Node,
     to: Node,
+    is_metered: bool,
     writer: LaneWriter,
     readers: Vec<LaneReader>,
     senders: Vec<Arc<Sender>>,
@@ -55,6 +59,7 @@ impl Bridge {
         let mut bridge = Self {
             from,
             to,
+            is_metered: false,
             writer: LaneWriter::default(),
             readers: Vec::new(),
             senders,
@@ -65,8 +70,14 @@ impl Bridge {
         bridge
     }
 
+    fn metered() -> Self {
+        let mut bridge = Self { is_metered: true, ..Self::new() };
+        bridge.connect();
+        bridge
+    }
+
     fn connect(&mut self) {
-        self.writer = LaneWriter::default();
+        self.writer = if self.is_metered { LaneWriter::metered(FEATURE_DELTAS) } else { LaneWriter::default() };
         let incoming = self.to.incoming(0);
         self.readers =
             (0..glocal_core::limits::BRIDGE_STREAMS).map(|_| LaneReader::new(Arc::clone(&incoming))).collect();
@@ -163,8 +174,8 @@ proptest! {
     /// Every message arrives complete, once, and in the order of its sender and class. Messages lost with a bridge are
     /// counted.
     #[test]
-    fn every_message_is_delivered_or_counted_as_dropped(steps in prop::collection::vec(step(), 1..120)) {
-        let mut bridge = Bridge::new();
+    fn every_message_is_delivered_or_counted_as_dropped(steps in prop::collection::vec(step(), 1..120), is_metered: bool) {
+        let mut bridge = if is_metered { Bridge::metered() } else { Bridge::new() };
         let mut clients: Vec<_> = TENANTS.iter().map(|t| bridge.to.client(t, "reader")).collect();
         for client in &mut clients {
             client.say(&mut bridge.to, subscribe(1, ">"));

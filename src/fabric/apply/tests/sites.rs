@@ -142,3 +142,8 @@ fn stores_compress_unless_their_tenant_is_sealed_or_switches_it_off() {
         assert_eq!(fabric.bundle("bundle/bundle.glocal").section("t").unwrap().compresses(), compresses, "{keys}");
     }
 }
+
+#[test]
+fn a_tenant_without_stores_switches_compression_off_too() {
+    assert!(!fabric("compress = false").bundle("bundle/bundle.glocal").section("t").unwrap().compresses());
+}

@@ -100,7 +100,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its clients, at most 64. They must include \
           the brokers of its `home`."],
         ["compress", "boolean", "true, unless it has `sealed_at`",
-         "If true, its stores [compress](SITES.md#compression) the copies and the queues of MQTT that they send each other."],
+         "If true, its stores [compress](SITES.md#compression) the copies and the queues of MQTT that they send each other, and [metered edges](METERED.md#bytes) shorten its messages."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
         ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
         ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers."],

@@ -14,8 +14,12 @@ use crate::edges::attach::queues::TenantQueues;
 use crate::os::fine_timer::FineTimer;
 
 /// Moves frames from the lanes to the tenants' connections, in the scheduler's order. Never returns.
-pub(in super::super) async fn run(context: &Context, link: &Link, queues: &TenantQueues) -> std::convert::Infallible {
-    let mut writer = LaneWriter::default();
+pub(in super::super) async fn run(
+    context: &Context,
+    link: &Link,
+    queues: &TenantQueues,
+    mut writer: LaneWriter,
+) -> std::convert::Infallible {
     let mut rest = FineTimer::new(context.clock);
     let mut sweep = tokio::time::interval(SWEEP);
     loop {

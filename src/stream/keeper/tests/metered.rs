@@ -1,6 +1,6 @@
 //! Copies and peer sessions over a metered edge.
 
-use glocal_core::limits::{METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS};
+use glocal_core::limits::{METERED_LEASE_MS, METERED_LINGER_MS, METERED_LINGER_SLACK_MS, METERED_REST_MS};
 
 use super::devices::Devices;
 use super::stores::{HOME, MILL, PLANT, Stores, origin, site};
@@ -122,6 +122,26 @@ fn peer_sessions_rest_and_only_the_site_gathers_messages() {
         devices.pass(100);
     }
     assert_eq!([devices.words(office), devices.words(press)], ["1", "1 2 3"]);
-    devices.pass(METERED_LINGER_MS);
+    devices.pass(METERED_LINGER_MS + METERED_LINGER_SLACK_MS);
     assert_eq!(devices.words(office), "1 2 3");
+}
+
+#[test]
+fn a_batch_that_is_nearly_due_leaves_with_the_next_message() {
+    let mut devices = Devices::new(false, MqttTerms::default());
+    meter(&mut devices.stores);
+    devices.pass(1_000);
+    let office = devices.add_subscriber("office", HOME, "up.>", 1);
+    let press = devices.add_subscriber("press", PLANT, "down.>", 1);
+    devices.pass(60_000);
+
+    // The fifth message comes before the end of the usual wait, and the eighth after it.
+    let mut arrived = Vec::new();
+    for pause_ms in [900, 900, 900, 900, 1_400, 1_400, 1_400, 100] {
+        devices.publish(press, "up.a", "x");
+        devices.pass(100);
+        arrived.push(devices.words(office).split_whitespace().count());
+        devices.pass(pause_ms - 100);
+    }
+    assert_eq!(arrived, [1, 1, 1, 1, 5, 5, 5, 8]);
 }
