@@ -1,14 +1,14 @@
-//! Metered edges: the plan switches them, they are quiet, and unanswered data finds a lost peer.
+//! Metered edges: the plan switches them, they are quiet, they repeat no subject, and unanswered data finds a lost peer.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use glocal_node::edges::status::Failure;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B};
-use crate::support::proxy::UdpProxy;
+use crate::support::proxy::{UdpProxy, Way};
 use crate::support::{bounds, eventually, message};
 
 const EDGE: &str = "global-region-a";
@@ -65,6 +65,37 @@ async fn a_metered_edge_falls_quiet_and_unanswered_data_finds_a_lost_peer() {
     bounds::check!(began.elapsed() < Duration::from_millis(1_500), "silent after {:?}", began.elapsed());
     eventually("the end", async || (a.edge(EDGE).failures(Failure::Silent) > 0).then_some(())).await;
     bounds::check!(began.elapsed() < Duration::from_secs(6), "dead after {:?}", began.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flow_over_a_metered_edge_costs_less_than_its_subjects() {
+    const MESSAGES: usize = 500;
+    let fabric = Fabric::new();
+    fabric.edit_plan(|plan| metered(&plan));
+    let hub = Local::start(&fabric, GLOBAL).await;
+    let link = UdpProxy::with(hub.at().bridge, |_| true).await;
+    fabric.point(REGION_A, link.at);
+    let a = Local::start(&fabric, REGION_A).await;
+    let subject = ["readings"; 18].join(".");
+    let admin = fabric.client(hub.at(), "admin").await;
+    let mut readings = admin.subscribe(&subject, None).await.unwrap();
+    a.knows_present("cresco-system", 1).await;
+    let chief = fabric.client(a.at(), "chief").await;
+
+    let bytes = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&bytes);
+    link.rule(move |datagram| {
+        if datagram.way == Way::Up {
+            counted.fetch_add(datagram.bytes.len(), Ordering::Relaxed);
+        }
+        true
+    });
+    for number in 0..MESSAGES {
+        chief.publish(&subject, number.to_string()).await.unwrap();
+        assert_eq!(message(&mut readings).await.payload(), number.to_string().as_bytes());
+    }
+    let bytes_each = bytes.load(Ordering::Relaxed) / MESSAGES;
+    assert!(bytes_each < subject.len(), "{bytes_each} B for each message");
 }
 
 #[tokio::test(flavor = "multi_thread")]
