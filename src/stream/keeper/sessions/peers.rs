@@ -232,7 +232,7 @@ impl Sessions {
     pub(super) fn tend_peer(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         peer.held.release(keeper);
-        let times = [peer.held.wakes_at(), peer.receiving.asks_at];
+        let times = [peer.held.wakes_at(), peer.receiving.asks_at, peer.sending.as_ref().and_then(Sending::probes_at)];
         for time in times.into_iter().flatten().filter(|time| *time > keeper.now) {
             self.timers.wake(number, time);
         }

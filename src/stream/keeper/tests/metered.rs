@@ -104,14 +104,20 @@ fn a_full_source_fetches_its_refused_message_once_an_hour_and_at_once_when_there
     assert!(stores.words(HOME, "R") == large);
 }
 
-#[test]
-fn peer_sessions_rest_and_only_the_site_gathers_messages() {
+/// Returns stores that have been idle for a minute, with a subscriber of `up.>` at the home and one of `down.>` at the plant.
+fn devices() -> (Devices, usize, usize) {
     let mut devices = Devices::new(false, MqttTerms::default());
     meter(&mut devices.stores);
     devices.pass(1_000);
     let office = devices.add_subscriber("office", HOME, "up.>", 1);
     let press = devices.add_subscriber("press", PLANT, "down.>", 1);
     devices.pass(60_000);
+    (devices, office, press)
+}
+
+#[test]
+fn peer_sessions_rest_and_only_the_site_gathers_messages() {
+    let (mut devices, office, press) = devices();
     let carried = devices.stores.carried;
     devices.pass(METERED_REST_MS / 2);
     assert_eq!(devices.stores.carried, carried);
@@ -128,13 +134,7 @@ fn peer_sessions_rest_and_only_the_site_gathers_messages() {
 
 #[test]
 fn a_batch_that_is_nearly_due_leaves_with_the_next_message() {
-    let mut devices = Devices::new(false, MqttTerms::default());
-    meter(&mut devices.stores);
-    devices.pass(1_000);
-    let office = devices.add_subscriber("office", HOME, "up.>", 1);
-    let press = devices.add_subscriber("press", PLANT, "down.>", 1);
-    devices.pass(60_000);
-
+    let (mut devices, office, press) = devices();
     // The fifth message comes before the end of the usual wait, and the eighth after it.
     let mut arrived = Vec::new();
     for pause_ms in [900, 900, 900, 900, 1_400, 1_400, 1_400, 100] {
@@ -144,4 +144,37 @@ fn a_batch_that_is_nearly_due_leaves_with_the_next_message() {
         devices.pass(pause_ms - 100);
     }
     assert_eq!(arrived, [1, 1, 1, 1, 5, 5, 5, 8]);
+}
+
+#[test]
+fn a_peer_that_rests_learns_of_a_lost_batch() {
+    let (mut devices, office, press) = devices();
+    devices.stores.cut = Some(PLANT);
+    devices.publish(office, "down.a", "1");
+    devices.publish(press, "up.a", "2");
+    devices.pass(15_000);
+    devices.stores.cut = None;
+    devices.pass(10_000);
+    assert_eq!([devices.words(press), devices.words(office)], ["1", "2"]);
+}
+
+#[test]
+fn a_peer_whose_confirmation_was_lost_repeats_it_and_rests_again() {
+    let (mut devices, office, press) = devices();
+    // The message fills the window. An empty batch follows it, after which the plant rests.
+    let large = "x".repeat(200_000);
+    devices.stores.loses = |sender, _| sender == PLANT;
+    devices.publish(office, "down.a", &large);
+    devices.pass(100);
+    devices.publish(office, "down.a", "2");
+    devices.pass(12_000);
+    assert!(devices.words(press) == large);
+    devices.stores.loses = |_, _| false;
+    devices.pass(10_000);
+    assert!(devices.words(press) == format!("{large} 2"));
+
+    devices.pass(60_000);
+    let carried = devices.stores.carried;
+    devices.pass(METERED_REST_MS / 2);
+    assert_eq!(devices.stores.carried, carried);
 }

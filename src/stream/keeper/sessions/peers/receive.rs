@@ -45,6 +45,8 @@ pub(super) struct Receiving {
     /// Time at which the request is repeated, or `None` without a run.
     pub(super) asks_at: Option<Time>,
     pause_ms: u64,
+    /// True if an empty batch has answered the last request over a metered edge.
+    is_resting: bool,
 }
 
 impl Receiving {
@@ -143,6 +145,7 @@ impl Sessions {
 
         let asks_at = keeper.now.plus_millis(receiving.pause_ms);
         receiving.asks_at = Some(asks_at);
+        receiving.is_resting = false;
         receiving.pause_ms = (2 * receiving.pause_ms).min(MQTT_PEER_IDLE_MS_MAX);
         self.timers.wake(number, asks_at);
     }
@@ -171,8 +174,12 @@ impl Sessions {
         receiving.pause_ms = receiving.pause_ms.max(COPY_IDLE_MS);
         if receiving.has_gap || !receiving.batches.is_empty() {
             self.inbound.insert(number);
+        } else if part.is_last && receiving.is_resting {
+            // Nobody has asked for this empty batch, so the peer lacks a confirmation.
+            self.ask(keeper, number);
         } else if part.is_last && keeper.is_metered(from) {
-            // An empty batch shows that nothing was lost in either direction.
+            // An empty batch shows that no earlier one was lost. If a confirmation was lost, the peer sends another.
+            receiving.is_resting = true;
             let asks_at = keeper.now.plus_millis(METERED_REST_MS);
             receiving.asks_at = Some(asks_at);
             receiving.pause_ms = COPY_IDLE_MS;

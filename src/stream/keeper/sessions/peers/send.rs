@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX, METERED_LINGER_MS,
-    METERED_LINGER_SLACK_MS, MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_PEER_PLAIN_MS_MAX,
-    MQTT_PEER_WINDOW_BYTES_MIN,
+    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX,
+    METERED_LINGER_MS, METERED_LINGER_SLACK_MS, MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_IDLE_MS_MAX, MQTT_PEER_LOSSY_MS_MAX,
+    MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
 };
 use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
@@ -61,6 +61,8 @@ pub(super) struct Sending {
     gather_ms: u64,
     /// End of that time.
     gathers_until: Time,
+    /// Time of the last batch, also of an empty one.
+    sent_at: Time,
     /// True if the peer waits for a batch, also for an empty one.
     owes_batch: bool,
     trend: Trend,
@@ -92,6 +94,13 @@ impl Sending {
     /// Returns the time for which the oldest batch has waited for its confirmation, in milliseconds.
     pub(super) fn waited_ms(&self, now: Time) -> u64 {
         self.unconfirmed.front().map_or(0, |batch| now.micros_since(batch.sent_at) / 1000)
+    }
+
+    /// Returns the time at which another batch follows an unconfirmed one, if need be an empty one. A peer that rests behind a metered
+    /// edge would not notice the loss of a batch, or of its own confirmation. The pauses double.
+    pub(super) fn probes_at(&self) -> Option<Time> {
+        let pause_ms = self.waited_ms(self.sent_at).clamp(2 * COPY_IDLE_MS, MQTT_PEER_IDLE_MS_MAX);
+        (!self.unconfirmed.is_empty()).then(|| self.sent_at.plus_millis(pause_ms))
     }
 
     /// Adapts the window to a confirmation of this size. It shrinks when batches wait in the queues of the link.
@@ -190,6 +199,7 @@ impl Sessions {
             lingers_until: now,
             gather_ms: if gathers { METERED_LINGER_MS + METERED_LINGER_SLACK_MS } else { 0 },
             gathers_until: now,
+            sent_at: now,
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
             packer: request.takes_packed.then(Packer::default),
@@ -246,6 +256,7 @@ impl Sessions {
         let (Some(sending), Some(queue)) = (sending, self.queues.get(number)) else { return Ok(Progress::Done(())) };
         let now = keeper.now;
         sending.trend.advance(now);
+        sending.owes_batch |= sending.probes_at().is_some_and(|time| now >= time);
         let batch_bytes = (sending.window / 2).min(COPY_BATCH_BYTES as u64);
         let room_bytes = sending.window.saturating_sub(queue.in_flight_bytes).min(batch_bytes);
         let waiting_bytes = queue.size.bytes.saturating_sub(queue.in_flight_bytes);
@@ -283,6 +294,10 @@ impl Sessions {
         let gathers = until.is_some() && waiting_bytes <= room_bytes;
         sending.gathers_until = now.plus_millis(if gathers { sending.gather_ms } else { 0 });
         sending.unconfirmed.extend(until.map(|until| Unconfirmed { until, sent_at: now }));
+        sending.sent_at = now;
+        if let Some(time) = sending.probes_at() {
+            self.timers.wake(number, time);
+        }
         sending.transmit(keeper, batch);
         Ok(Progress::More)
     }
