@@ -75,7 +75,7 @@ const fn allowed(kind: DataKind) -> u16 {
     }
 }
 
-/// Returns the length of each complete extension in `bytes`, with its type and length.
+/// Returns the length of each complete extension in `bytes`, including the three bytes before its value.
 pub(crate) fn entry_lengths(mut bytes: &[u8]) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let (_, value, rest) = take_entry(bytes)?;

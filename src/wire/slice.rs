@@ -239,7 +239,7 @@ pub struct SliceReader {
     /// Part of an incomplete header, or the last reported open header.
     scratch: [u8; SCRATCH_BYTES],
     filled: usize,
-    /// Last head of each lane that has had a delta slice. The bridge limits their number: it ends at data of a lane that is not open.
+    /// Last head of each lane that has had a delta slice. Only open lanes have one, because data of any other lane ends the bridge.
     heads: BTreeMap<u32, Bytes>,
 }
 

@@ -13,11 +13,11 @@ pub const METERED_PROBE_MS: u64 = 60_000;
 pub const METERED_REST_MS: u64 = 600_000;
 /// Time after which one end forgets the other's interest or copy without such an exchange, in milliseconds.
 pub const METERED_LEASE_MS: u64 = 3 * METERED_REST_MS;
-/// Least time between two batches of a source or of a site's MQTT messages that are not full, in milliseconds. A batch and its
+/// Time between two batches of a source or of a site's MQTT messages that are not full, in milliseconds. A batch and its
 /// confirmation cost several packets besides their messages.
 pub const METERED_LINGER_MS: u64 = 4_000;
-/// Time by which a batch of a site's MQTT messages may be early or late, in milliseconds. It leaves with a message that comes in this
-/// time, and so shares the packets of that message's live copy.
+/// Time by which a batch of a site's MQTT messages may be early or late, in milliseconds. If a new message comes in this
+/// time, the batch leaves at once, and shares the packet of that message's live copy.
 pub const METERED_LINGER_SLACK_MS: u64 = 500;
 /// Time for which the first frame after a pause waits for others to share its packet, in milliseconds. Most commits take less. After
 /// 25 ms, QUIC would acknowledge the peer's packet in one of its own.

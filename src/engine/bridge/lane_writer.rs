@@ -4,7 +4,7 @@
 //! Small parts are copied into one buffer. QUIC walks a stream's unacknowledged pieces for every packet, so thousands
 //! of small pieces cost several times as much as one more copy.
 //!
-//! On a metered edge, frames wait for others to share their packet, and their heads travel as differences from the previous one.
+//! On a metered edge, a frame may wait for others to share its packet. It also omits the fields that the previous frame has had.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::hash::fnv1a;
@@ -144,11 +144,12 @@ impl LaneWriter {
                 self.finish_part(writes.last_mut());
                 writes.push(StreamWrite { tenant: key, stream, parts: Vec::new() });
             }
-            let before = self.joined.len();
             if self.writes_deltas && self.write_deltas(&slice, tenant, now) {
-                filled += self.joined.len() - before;
+                // The full size counts, so that `max_bytes` also bounds the number of frames that one call compares.
+                filled += SLICE_HEADER_BYTES + slice.bytes;
                 continue;
             }
+            let before = self.joined.len();
             self.write_header(slice.tenant, slice.class, tenant.id().as_str(), slice.bytes, now);
             filled += self.joined.len() - before + slice.bytes;
             self.join(writes.last_mut());
@@ -160,12 +161,13 @@ impl LaneWriter {
 
     /// Writes the parts of a slice as delta slices. Returns false if it needs the plain form.
     fn write_deltas(&mut self, slice: &Slice, tenant: &Tenant, now: Time) -> bool {
-        // Their sizes show which fields repeat, so a tenant without compression gets none.
+        // The size of a delta slice shows which fields repeat, so a tenant without compression gets none.
         if !slice.begins_frame || !tenant.section().compresses() {
             return false;
         }
         let Some(lane) = self.lanes.get_mut(&(slice.tenant, slice.class)) else { return false };
         lane.used = now;
+        self.head_bytes += SLICE_HEADER_BYTES;
         let written = lane.deltas.write(lane.id, &self.parts.concat(), &mut self.joined);
         debug_assert!(written.is_ok(), "slices are cut to leave room for the open header: {written:?}");
         true

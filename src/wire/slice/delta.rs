@@ -1,8 +1,9 @@
 //! Encodes and decodes *delta slices*, which shorten the head of a data frame by references to the lane's previous one.
 //!
-//! The head of a relayed message is often larger than its payload, and differs from the last one in a few bytes. A delta slice is
-//! `size u8`, pieces of this size, and further bytes of the lane as they are. A piece is `count u8`, so many literal bytes, and
-//! `offset u8 · len u8` of bytes from the previous head. The pieces together are the new head.
+//! The head of a relayed message is often larger than its payload, and differs from the last one in a few bytes. A delta slice begins
+//! with the total size of its *pieces* (`u8`). The pieces follow, and then further bytes of the lane, unchanged. A piece is
+//! `count u8 · literal bytes · offset u8 · len u8`. It stands for its literal bytes, and then for `len` bytes of the previous head.
+//! All pieces together make the new head.
 //!
 //! The writer refers only to whole fields, and never to a payload. So a size confirms only the guess of a whole field, and
 //! nobody can guess one byte by byte (RFC 7541, section 7.1).
@@ -20,7 +21,7 @@ use crate::{EncodeError, FrameError};
 
 /// Length of a piece without its literal bytes.
 const PIECE_BYTES: usize = 3;
-/// Room for the size, and for as many bytes of pieces as it can name.
+/// Length of the longest encoded head: the size byte, and 255 bytes of pieces.
 pub(super) const ENCODED_ROOM_BYTES: usize = 1 + u8::MAX as usize;
 
 // Each reference saves more than its piece costs, so only the last piece can make a head longer.
@@ -36,8 +37,9 @@ pub struct DeltaWriter {
 /// Bytes of a head that the previous one has, too.
 #[derive(Clone, Copy, Debug)]
 struct Reference {
-    /// Their offsets in the new head and in the previous one.
+    /// Offset in the new head.
     at: usize,
+    /// Offset in the previous head.
     from: usize,
     len: usize,
 }

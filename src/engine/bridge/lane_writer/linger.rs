@@ -1,7 +1,7 @@
 //! Lets frames share a packet on a *metered edge*, a link to another broker that is paid by the byte.
 //!
-//! A packet and its acknowledgement cost more than a small message. A lone message often has a companion a moment later: its stored
-//! copy after the commit, or the response after the receipt of a request. So the first frame after a pause waits a little.
+//! A packet and its acknowledgement cost more than a small message. Another frame often follows a moment later. A stored
+//! copy follows its live copy, and a response follows the receipt of its request. So the first frame after a pause waits a little.
 //! Frames of a busy edge never wait, so a publisher that awaits each acknowledgement keeps its rate.
 
 use glocal_core::limits::{METERED_PACKET_LINGER_MS, METERED_PAUSE_MS};
@@ -33,7 +33,7 @@ impl Linger {
         }
     }
 
-    /// Notes a write, and if it has emptied the lanes.
+    /// Notes a write. `is_drained` is true if the write has emptied the lanes.
     pub(super) const fn wrote(&mut self, is_drained: bool, now: Time) {
         *self = if is_drained { Self::IdleSince(now) } else { Self::Busy };
     }

@@ -70,6 +70,19 @@ fn heads_are_short_unless_the_peer_or_the_tenant_refuses_that() {
 }
 
 #[test]
+fn a_fill_takes_no_more_frames_because_their_heads_are_short() {
+    let left_bytes = |mut bridge: Bridge| {
+        bridge.steady_bytes();
+        for _ in 0..1_000 {
+            bridge.push(0, Class::Ctrl, 10);
+        }
+        bridge.fill(20_000);
+        bridge.from.link(0).inbox().with(|lanes| lanes.sched().backlog_bytes())
+    };
+    assert_eq!(left_bytes(Bridge::metered()), left_bytes(Bridge::new()));
+}
+
+#[test]
 fn a_payload_that_looks_like_frames_is_never_compared() {
     let mut bridge = Bridge::metered();
     bridge.steady_bytes();

@@ -96,8 +96,8 @@ impl Sending {
         self.unconfirmed.front().map_or(0, |batch| now.micros_since(batch.sent_at) / 1000)
     }
 
-    /// Returns the time at which another batch follows an unconfirmed one, if need be an empty one. A peer that rests behind a metered
-    /// edge would not notice the loss of a batch, or of its own confirmation. The pauses double.
+    /// Returns the time of the next probe: a batch, possibly empty, that follows an unconfirmed one. Without it, a peer that rests behind
+    /// a metered edge would not notice the loss of a batch or of its own confirmation. The pause between probes doubles.
     pub(super) fn probes_at(&self) -> Option<Time> {
         let pause_ms = self.waited_ms(self.sent_at).clamp(2 * COPY_IDLE_MS, MQTT_PEER_IDLE_MS_MAX);
         (!self.unconfirmed.is_empty()).then(|| self.sent_at.plus_millis(pause_ms))
