@@ -76,7 +76,7 @@ fn a_fill_takes_no_more_frames_because_their_heads_are_short() {
         for _ in 0..1_000 {
             bridge.push(0, Class::Ctrl, 10);
         }
-        bridge.fill(20_000);
+        bridge.fill(10_000);
         bridge.from.link(0).inbox().with(|lanes| lanes.sched().backlog_bytes())
     };
     assert_eq!(left_bytes(Bridge::metered()), left_bytes(Bridge::new()));
