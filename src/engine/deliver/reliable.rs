@@ -31,8 +31,8 @@ mod retransmit;
 
 pub(crate) use arrival::{Arrived, arrive};
 pub(crate) use request::unserved;
-pub use retransmit::tick;
 pub(crate) use retransmit::{begin_incarnation, incarnations, no_responders, on_routed};
+pub use retransmit::{poll_work, tick};
 
 /// Queues everything in a batch for its targets. Then sends acknowledgements and refusals to the origins of the
 /// messages.

@@ -6,6 +6,7 @@
 //! for the direct delivery to other brokers.
 
 use std::collections::BTreeMap;
+use std::task::{Context, Poll, Waker};
 
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
@@ -28,6 +29,8 @@ struct Table {
     waiting: BTreeMap<u64, Publish>,
     /// Those that only wait for other brokers, and only briefly.
     committed: BTreeMap<u64, Publish>,
+    /// Task that waits until `committed` has an entry.
+    ticker: Option<Waker>,
 }
 
 #[derive(Debug)]
@@ -81,8 +84,28 @@ impl Commits {
         if let Some(targets) = waiting.finish(0) {
             encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
         } else if publish.brief_for.is_some() && outcome == Outcome::Queued {
-            self.0.lock().committed.insert(ticket, publish);
+            self.add_committed(ticket, publish);
         }
+    }
+
+    fn add_committed(&self, ticket: u64, publish: Publish) {
+        let mut table = self.0.lock();
+        table.committed.insert(ticket, publish);
+        let ticker = table.ticker.take();
+        drop(table);
+        if let Some(ticker) = ticker {
+            ticker.wake();
+        }
+    }
+
+    /// Waits until there is a committed publish that can become late. Only one task may wait.
+    pub(crate) fn poll_committed(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut table = self.0.lock();
+        if !table.committed.is_empty() {
+            return Poll::Ready(());
+        }
+        table.ticker = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Removes a committed publish that has waited too long for other brokers, and returns it with its tenant.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use glocal_core::delivery::reliable::Budget;
@@ -274,6 +275,8 @@ pub struct Reliable {
     pub(crate) tenants: RwLock<HashMap<TenantKey, Arc<Flows>>>,
     /// Flows that may have periodic work. It is locked after `tenants`.
     pub(crate) active: RwLock<BTreeMap<TenantKey, Arc<Flows>>>,
+    /// Task that waits until `active` has an entry. It is locked after `active`.
+    ticker: Mutex<Option<Waker>>,
     /// Messages for the home on this broker.
     pub home: Queues,
     /// Sessions that wait for news of their tenant's home.
@@ -301,6 +304,7 @@ impl Reliable {
         Self {
             tenants: RwLock::default(),
             active: RwLock::default(),
+            ticker: Mutex::default(),
             home: Queues::default(),
             pullers: Pullers::default(),
             silenced: RwLock::default(),
@@ -354,7 +358,21 @@ impl Reliable {
         };
         let flows = Arc::clone(self.tenants.write().entry(tenant).or_insert_with(|| Flows::new(&accounts())));
         self.active.write().insert(tenant, Arc::clone(&flows));
+        let ticker = self.ticker.lock().take();
+        if let Some(ticker) = ticker {
+            ticker.wake();
+        }
         flows
+    }
+
+    /// Waits until some flows may have periodic work. Only one task may wait.
+    pub(crate) fn poll_active(&self, cx: &Context<'_>) -> Poll<()> {
+        let active = self.active.read();
+        if !active.is_empty() {
+            return Poll::Ready(());
+        }
+        *self.ticker.lock() = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Ends the periodic visits of a tenant's flows if they have no work. [`Self::flows`] begins them again.

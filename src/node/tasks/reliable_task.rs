@@ -1,26 +1,24 @@
-//! Task that retransmits unacknowledged messages.
+//! Task that retransmits unacknowledged messages. It sleeps while there are none.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use glocal_core::limits::RELIABLE_TICK_MS;
 use glocal_engine::deliver::batch::Batch;
 use glocal_engine::deliver::reliable;
 use glocal_engine::driver::Command;
-use tokio::time::MissedTickBehavior;
 
 use crate::context::Context;
 
 /// Runs until the node ends.
 pub(crate) async fn run(context: Context) {
     let mut batch = Batch::default();
-    let mut ticks = tokio::time::interval(Duration::from_millis(RELIABLE_TICK_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_behind = false;
     loop {
         tokio::select! {
             () = context.stop.cancelled() => return,
             () = tokio::task::yield_now(), if is_behind => {}
-            _ = ticks.tick() => {}
+            () = next_tick(&context) => {}
         }
         let now = context.clock.now();
         is_behind = reliable::tick(&context.shared, now, &mut batch);
@@ -34,4 +32,9 @@ pub(crate) async fn run(context: Context) {
             context.control.apply(commands).await;
         }
     }
+}
+
+async fn next_tick(context: &Context) {
+    poll_fn(|cx| reliable::poll_work(&context.shared, cx)).await;
+    tokio::time::sleep(Duration::from_millis(RELIABLE_TICK_MS)).await;
 }

@@ -6,6 +6,7 @@
 //! copies are then lost, and messages of queue groups go to another member.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{
@@ -29,6 +30,11 @@ use crate::deliver::unreached::Missed;
 use crate::message::{Message, TargetGroups, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
+
+/// Waits until [`tick`] may have work.
+pub fn poll_work(shared: &Shared, cx: &Context<'_>) -> Poll<()> {
+    if shared.devices.commits.poll_committed(cx).is_ready() { Poll::Ready(()) } else { shared.reliable.poll_active(cx) }
+}
 
 /// Retransmits due messages, delivers messages that waited for room in a lane, and gives up messages that have waited
 /// too long. Returns true if a tenant has work left, so that the next call should follow without a pause.

@@ -1,6 +1,8 @@
 //! Acknowledged delivery between three brokers in a line.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
@@ -47,6 +49,29 @@ const B: usize = 2;
 /// Indexes of two ways in [`Line::ways`].
 const A_TO_G: usize = 1;
 const G_TO_B: usize = 2;
+
+/// The task that calls [`tick`].
+#[derive(Default)]
+struct Ticker(AtomicBool);
+
+impl Ticker {
+    /// Returns `None` if the broker has work for it.
+    fn asleep(node: &Node) -> Option<Arc<Self>> {
+        let ticker = Arc::<Self>::default();
+        let waker = Waker::from(Arc::clone(&ticker));
+        poll_work(&node.shared, &Context::from_waker(&waker)).is_pending().then_some(ticker)
+    }
+
+    fn is_woken(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Wake for Ticker {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
 
 /// One direction of a bridge.
 struct Direction {

@@ -481,8 +481,11 @@ fn the_timer_visits_only_flows_with_work() {
     assert_eq!(visited(&line), 2);
     line.pass(REQUESTS_KEPT_MS);
     assert_eq!(visited(&line), 0);
+    let tickers = [A, B].map(|at| Ticker::asleep(&line.nodes[at]).unwrap());
     line.publish(&mut alice, Class::Bulk, 2, b"");
     line.cut = true;
     line.pass(RELIABLE_TICK_MS);
     assert_eq!(visited(&line), 1);
+    assert_eq!(tickers.map(|ticker| ticker.is_woken()), [true, false]);
+    assert!(Ticker::asleep(&line.nodes[A]).is_none());
 }

@@ -109,7 +109,11 @@ fn a_native_publish_that_is_queued_for_a_silent_broker_is_acknowledged_with_a_wa
     line.carry();
     client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(1), "s.a", "", b"order"));
     let [request] = queued(&line).try_into().unwrap();
+    // The publish needs its tick even if no flow has work.
+    line.nodes[A].shared.reliable.active.write().clear();
+    let ticker = Ticker::asleep(&line.nodes[A]).unwrap();
     line.confirm_queued(A, &request);
+    assert!(ticker.is_woken() && Ticker::asleep(&line.nodes[A]).is_none());
     assert_eq!(acks(&client.read()), []);
     let shared = &line.nodes[A].shared;
     tick(shared, line.now.plus_millis(MQTT_QUEUED_ACK_MS_MAX), &mut Batch::default());
