@@ -3,6 +3,7 @@
 //! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read while a
 //! write waits. Messages for the client wait in the session's bounded queues (*lanes*).
 
+mod alarms;
 mod device;
 pub(crate) mod listener;
 mod presence;
@@ -12,7 +13,6 @@ mod standing;
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
@@ -31,7 +31,6 @@ use glocal_engine::session::client::Effects;
 use glocal_engine::session::event::Event as Advisory;
 use glocal_engine::session::machine::{CloseReason, Machine};
 use glocal_engine::session::written::Account;
-use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::effects::{self, Caller};
@@ -40,6 +39,7 @@ use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
 use crate::turns;
 
+use alarms::Alarms;
 use presence::{Listing, Presence};
 use pump::{Activity, Event, Pump};
 use read_buffer::ReadBuffer;
@@ -231,38 +231,25 @@ where
     }
 
     async fn serve(&mut self, began: Time) -> End<M::End> {
-        let mut changes = self.context.changes.subscribe();
-        // The bundle may have changed since the handshake, or the shutdown may have begun.
-        changes.mark_changed();
         let hello_until = began.plus_millis(self.machine.handshake_timeout_ms());
         self.looks_at = hello_until.min(self.next_look(self.context.clock.now()));
-        // Timer and change notification are created once and not for each message, because they rarely fire.
-        let mut armed = self.looks_at;
-        let mut timer = pin!(tokio::time::sleep_until(self.context.clock.instant(armed)));
-        let mut changed = pin!(next_change(changes));
+        let mut alarms = Alarms::new(self.context.clock, self.context.changes.subscribe(), self.looks_at);
         loop {
             let handle = self.machine.handle().map(Arc::clone);
             let due =
                 [self.shutdown_at, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
-            if due != armed {
-                armed = due;
-                timer.as_mut().reset(self.context.clock.instant(due));
-            }
+            alarms.wake_at(due);
             let activity = match self.waits {
                 Some(_) => Activity::Waiting,
                 None if self.effects.more => Activity::Working,
                 None => Activity::Reading,
             };
 
-            let event = tokio::select! {
-                biased;
-                () = timer.as_mut() => Ok(Event::Timer),
-                changes = changed.as_mut() => {
-                    changed.set(next_change(changes));
-                    Ok(Event::Changed)
-                }
-                event = poll_fn(|cx| self.poll_event(cx, handle.as_deref(), activity)) => event,
-            };
+            let next = poll_fn(|cx| match alarms.poll(cx) {
+                Poll::Ready(event) => Poll::Ready(Ok(event)),
+                Poll::Pending => self.poll_event(cx, handle.as_deref(), activity),
+            });
+            let event = next.await;
             let now = self.context.clock.now();
             let ended = match event {
                 Ok(event) => self.on_event(event, began, now).await,
@@ -567,15 +554,6 @@ where
             self.context.advisor.report(self.machine.principal(), self.machine.id(), &event, now);
         }
     }
-}
-
-/// Waits for the next change. Owns the receiver, so that one wait can last over many rounds of a loop.
-async fn next_change(mut changes: watch::Receiver<u64>) -> watch::Receiver<u64> {
-    if changes.changed().await.is_err() {
-        // No task is left that could announce a change.
-        std::future::pending::<()>().await;
-    }
-    changes
 }
 
 /// Returns the time of the next probe, or the time to give the client up after the last one. `last_input` is the time of the

@@ -39,6 +39,11 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
 
     /// Frees the memory that a small buffer has taken for the last read. The next read does so, too.
     fn rest(&mut self) {}
+
+    /// Waits for new input, after a read has returned `Pending`. It costs less than another read, and may be ready without a reason.
+    fn poll_input(&self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
 }
 
 /// QUIC limits its buffers with flow control windows, so it needs none of these methods.
@@ -59,6 +64,15 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
             // rustls shrinks an empty buffer before it reads. The error is that of `Silent`.
             let _ = tls.read_tls(&mut Silent);
         }
+    }
+
+    fn poll_input(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let (read_ahead, tls) = self.get_ref();
+        if !tls.wants_read() {
+            return Poll::Ready(());
+        }
+        // The read reports an error.
+        read_ahead.stream.poll_read_ready(cx).map(drop)
     }
 }
 

@@ -8,7 +8,6 @@ mod remainder;
 
 use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
@@ -21,10 +20,11 @@ use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::mqtt::{DisconnectKind, MqttEnd, MqttSession};
 
 use self::remainder::{Listed, Remainder, Reservation};
+use super::alarms::Alarms;
 use super::presence::Presence;
 use super::pump::{Activity, Event};
 use super::standing;
-use super::{End, Session, next_change};
+use super::{End, Session};
 use crate::context::Context;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
@@ -73,29 +73,16 @@ type Round = (Option<io::Result<Event>>, bool);
 impl<S: Transport> Device<S> {
     async fn serve(&mut self, presence: &Presence) -> End<MqttEnd> {
         let clock = self.session.context.clock;
-        let mut changes = self.session.context.changes.subscribe();
-        // The bundle may have changed since the handshake, or the shutdown may have begun.
-        changes.mark_changed();
         self.session.looks_at = self.session.next_look(self.began);
-        let mut armed = self.due();
-        let mut timer = pin!(tokio::time::sleep_until(clock.instant(armed)));
-        let mut changed = pin!(next_change(changes));
+        let mut alarms = Alarms::new(clock, self.session.context.changes.subscribe(), self.due());
         loop {
             // Each packet postpones the keep-alive. A timer that fires early costs less than one that is moved so often.
-            let due = self.due();
-            if due < armed || timer.is_elapsed() {
-                armed = due;
-                timer.as_mut().reset(clock.instant(due));
-            }
-            let round = tokio::select! {
-                biased;
-                () = timer.as_mut() => (Some(Ok(Event::Timer)), false),
-                changes = changed.as_mut() => {
-                    changed.set(next_change(changes));
-                    (Some(Ok(Event::Changed)), false)
-                }
-                round = poll_fn(|cx| self.poll_round(cx)) => round,
-            };
+            alarms.wake_by(self.due());
+            let next = poll_fn(|cx| match alarms.poll(cx) {
+                Poll::Ready(event) => Poll::Ready((Some(Ok(event)), false)),
+                Poll::Pending => self.poll_round(cx),
+            });
+            let round = next.await;
             let now = clock.now();
             let outcome = self.on_round(round, now).await;
             self.advise(presence, now);

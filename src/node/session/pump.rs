@@ -100,6 +100,8 @@ pub(super) struct Pump<S> {
     owed_bytes: usize,
     /// Error to return after the bytes before it.
     failed: Option<io::Error>,
+    /// True if the last read has left no input in the buffers of the stream.
+    is_drained: bool,
     polling: Polling,
     /// Memory for large buffers, if the tenant is known.
     spare: Option<Reserved>,
@@ -141,6 +143,7 @@ impl<S: Transport> Pump<S> {
             blocked: false,
             owed_bytes: 0,
             failed: None,
+            is_drained: false,
             polling: Polling::new(busy_polls),
             spare: None,
             is_large: false,
@@ -293,7 +296,13 @@ impl<S: Transport> Pump<S> {
         if let Some(error) = self.failed.take() {
             return Poll::Ready(Err(error));
         }
-        let Filled { read, full, error } = std::task::ready!(buffer.poll_fill(cx, &mut self.stream));
+        if self.is_drained && self.stream.poll_input(cx).is_pending() {
+            buffer.on_no_input();
+            return Poll::Pending;
+        }
+        let filled = buffer.poll_fill(cx, &mut self.stream);
+        self.is_drained = matches!(filled, Poll::Pending | Poll::Ready(Filled { full: false, error: None, .. }));
+        let Filled { read, full, error } = std::task::ready!(filled);
         if read == 0 {
             return Poll::Ready(match error {
                 Some(error) => Err(error),

@@ -121,10 +121,16 @@ impl ReadBuffer {
         let polled = self.poll_batch(cx, stream);
         match &polled {
             Poll::Ready(filled) => self.is_busy = self.batch == LARGE_BATCH_BYTES && filled.read >= RECORD_BYTES,
-            Poll::Pending if self.is_busy => {}
-            Poll::Pending => self.rest(),
+            Poll::Pending => self.on_no_input(),
         }
         polled
+    }
+
+    /// Reduces the memory, unless the client will probably send much again.
+    pub(super) fn on_no_input(&mut self) {
+        if !self.is_busy {
+            self.rest();
+        }
     }
 
     fn poll_batch<S: AsyncRead + Unpin>(&mut self, cx: &mut TaskContext<'_>, stream: &mut S) -> Poll<Filled> {

@@ -21,8 +21,9 @@ use glocal_engine::session::mqtt::{DisconnectKind, MqttSession};
 use crate::clients::parking::Ticket;
 use crate::context::Context;
 use crate::effects::{self, Caller};
+use crate::session::alarms::next_change;
 use crate::session::presence::{self, Listing, Presence};
-use crate::session::{next_change, standing};
+use crate::session::standing;
 use crate::trust::PeerChain;
 use crate::turns;
 

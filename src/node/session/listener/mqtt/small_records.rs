@@ -91,4 +91,8 @@ impl Transport for SmallRecords {
     fn rest(&mut self) {
         self.stream.rest();
     }
+
+    fn poll_input(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.stream.poll_input(cx)
+    }
 }
