@@ -80,13 +80,16 @@ def wake_ups(pid):
     return sum(int(path.read_text().split()[2]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
 
 
-def measure(binary, case, profile):
-    wrapper = counted.callgrind(profile, "--cache-sim=yes", "--collect-systime=yes")
+def count_messages(binary, case, wrapper):
     with counted.running(binary, wrapper, "runtime_threads=2") as broker:
         send_all = warm_sender(broker, case, COUNTED_PAUSE_S)
         broker.count(True)
         send_all()
         broker.count(False)
+
+
+def measure(binary, case, profile):
+    count_messages(binary, case, counted.callgrind(profile, "--cache-sim=yes", "--collect-systime=yes"))
     with counted.running(binary, [], "runtime_threads=2") as broker:
         send_all = warm_sender(broker, case, PAUSE_S)
         before = wake_ups(broker.pid)
