@@ -1,4 +1,4 @@
-//! Gives the binary its commit, and a release the order of its functions. Emits `--cfg glocal_guards` for the one build in which tests
+//! Gives the binary its commit, and orders the functions of a release build. Emits `--cfg glocal_guards` for the one build in which tests
 //! may switch single guards off, as glocal-core's does.
 
 use std::path::Path;

@@ -275,7 +275,7 @@ pub struct Reliable {
     pub(crate) tenants: RwLock<HashMap<TenantKey, Arc<Flows>>>,
     /// Flows that may have periodic work. It is locked after `tenants`.
     pub(crate) active: RwLock<BTreeMap<TenantKey, Arc<Flows>>>,
-    /// Task that waits until `active` has an entry. It is locked after `active`.
+    /// Waker of the task that waits until `active` has an entry. This mutex is locked after `active`.
     ticker: Mutex<Option<Waker>>,
     /// Messages for the home on this broker.
     pub home: Queues,

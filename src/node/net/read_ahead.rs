@@ -40,7 +40,7 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
     /// Frees the memory that a small buffer has taken for the last read. The next read does so, too.
     fn rest(&mut self) {}
 
-    /// Waits for new input, after a read has returned `Pending`. It costs less than another read, and may be ready without a reason.
+    /// Waits for new input, after a read has returned `Pending`. It costs less than another read, and may be ready without input.
     fn poll_input(&self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
@@ -71,7 +71,7 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
         if !tls.wants_read() {
             return Poll::Ready(());
         }
-        // The read reports an error.
+        // If this fails, the next read reports the error.
         read_ahead.stream.poll_read_ready(cx).map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! The rare events of a session: its deadline, and changes of the broker.
+//! The rare events of a session: a timer reports its deadline, and a channel reports a reload or the shutdown.
 //!
 //! A session's task is polled several times for each message. Timer and channel have their own waker, so these polls touch neither.
 
@@ -67,7 +67,7 @@ impl Alarms {
             return Poll::Pending;
         }
         let event = ready!(self.poll_sources());
-        // The other source may be ready, too, and this one has no waker now.
+        // The other source may be ready, too, and the one that has fired must register its waker again.
         self.signal.raise();
         Poll::Ready(event)
     }
