@@ -8,15 +8,15 @@ fn main() {
     println!("cargo:rerun-if-env-changed=GLOCAL_GUARDS_BUILD");
     println!("cargo:rerun-if-changed=src/build.rs");
     if std::env::var("GLOCAL_GUARDS_BUILD").as_deref() == Ok("1") {
-        let profile = std::env::var("PROFILE").unwrap_or_default();
+        let profile = variable("PROFILE");
         assert!(profile == "debug", "GLOCAL_GUARDS_BUILD=1 is for debug builds only, never for {profile}");
         println!("cargo:rustc-cfg=glocal_guards");
         // The tests start thousands of processes. At a fixed address, none of them has to relocate 280,000 pointers first.
-        if std::env::var("TARGET").is_ok_and(|target| target.ends_with("-linux-gnu")) {
+        if variable("TARGET").ends_with("-linux-gnu") {
             println!("cargo:rustc-link-arg=-no-pie");
         }
     }
-    if std::env::var("PROFILE").as_deref() == Ok("release") {
+    if variable("PROFILE") == "release" {
         gather_hot_code();
     }
     println!("cargo:rerun-if-env-changed=BUILD_COMMIT");

@@ -100,7 +100,7 @@ impl Wake for Signal {
 }
 
 /// Waits for the next change. Owns the receiver, so that one wait can last over many polls.
-pub(super) async fn next_change(mut changes: watch::Receiver<u64>) -> watch::Receiver<u64> {
+async fn next_change(mut changes: watch::Receiver<u64>) -> watch::Receiver<u64> {
     if changes.changed().await.is_err() {
         // No task is left that could announce a change.
         std::future::pending::<()>().await;

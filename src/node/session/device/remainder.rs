@@ -6,8 +6,8 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{MQTT_PARKED_RESERVED_BYTES, MQTT_PARKED_SECONDS_MAX};
@@ -21,8 +21,9 @@ use glocal_engine::session::mqtt::{DisconnectKind, MqttSession};
 use crate::clients::parking::Ticket;
 use crate::context::Context;
 use crate::effects::{self, Caller};
-use crate::session::alarms::next_change;
+use crate::session::alarms::Alarms;
 use crate::session::presence::{self, Listing, Presence};
+use crate::session::pump::Event;
 use crate::session::standing;
 use crate::trust::PeerChain;
 use crate::turns;
@@ -84,10 +85,8 @@ impl Remainder {
     /// Runs until the session has ended or has passed to a new connection.
     pub(super) async fn run(mut self: Box<Self>) {
         let clock = self.context.clock;
-        let mut changes = self.context.changes.subscribe();
-        changes.mark_changed();
-        let mut changed = pin!(next_change(changes));
         let mut looks_at = clock.now();
+        let mut alarms = Alarms::new(clock, self.context.changes.subscribe(), looks_at);
         loop {
             let now = clock.now();
             if now >= looks_at {
@@ -99,16 +98,13 @@ impl Remainder {
                 break;
             }
             turns::pause().await;
-            let due = self.machine.wakes_at().map_or(looks_at, |at| at.min(looks_at));
-            let machine = &mut self.machine;
-            tokio::select! {
-                biased;
-                changes = changed.as_mut() => {
-                    changed.set(next_change(changes));
-                    looks_at = now;
-                }
-                () = poll_fn(move |cx| machine.poll_work(cx, false)) => {}
-                () = tokio::time::sleep_until(clock.instant(due)) => {}
+            alarms.wake_at(self.machine.wakes_at().map_or(looks_at, |at| at.min(looks_at)));
+            let alarm = poll_fn(|cx| match alarms.poll(cx) {
+                Poll::Ready(event) => Poll::Ready(Some(event)),
+                Poll::Pending => self.machine.poll_work(cx, false).map(|()| None),
+            });
+            if matches!(alarm.await, Some(Event::Changed)) {
+                looks_at = now;
             }
         }
         while self.machine.forget(&mut Work::default()) {
