@@ -48,7 +48,6 @@ mod unsent;
 pub use cycle::Track;
 use cycle::{Cycle, Tracks, Unconfirmed};
 use member::{Access, Audited, Member};
-use pace::CommitPace;
 pub use survey::Survey;
 use throttle::Throttle;
 
@@ -116,7 +115,6 @@ pub struct Home {
     /// Tenants with an unanswered [`Action::Own`] or [`Action::Read`].
     asked: BTreeSet<TenantKey>,
     tracks: Tracks,
-    pace: CommitPace,
     throttle: Throttle,
     /// Time until which the cycles of backlogs are [short](Cycle::is_short).
     shared_until: Time,
@@ -145,7 +143,6 @@ impl Default for Home {
             timers: Timers::default(),
             asked: BTreeSet::new(),
             tracks: Tracks::default(),
-            pace: CommitPace::default(),
             throttle: Throttle::default(),
             shared_until: Time::default(),
             polled_at: Time::default(),
@@ -411,14 +408,17 @@ impl Home {
         self.serve_backlogs(now);
 
         // Both tracks look at the pace before one of them moves it.
-        let due = [Track::Sparse, Track::Backlog].map(|track| (track, self.commit_at(track)));
-        for (track, begins_at) in due {
+        let due = [Track::Sparse, Track::Backlog].map(|track| (track, self.ready_at(track)));
+        for (track, ready_at) in due {
             let next = &mut self.tracks.of_mut(track).next;
             if next.tenants.is_empty() {
                 // Work without changes gets no commit, so nothing else would ever empty the cycle.
                 *next = Cycle::default();
-            } else if begins_at.is_some_and(|time| time <= now.time) {
-                self.begin_commit(track, now.time);
+            } else if ready_at.is_some_and(|time| time <= now.time) {
+                next.ready_since.get_or_insert(now.time);
+                if self.tracks.gives_way_until(track) <= now.time {
+                    self.begin_commit(track, now.time);
+                }
             }
         }
         std::mem::take(&mut self.actions)
@@ -641,20 +641,23 @@ impl Home {
         self.timers.set(tenant, next);
     }
 
-    /// Returns the time at which the next commit of a track begins. Returns `None` while it must wait for one or for the throttle, and if nothing has changed.
-    fn commit_at(&self, track: Track) -> Option<Time> {
+    /// Returns the time at which the next commit of a track is ready. Returns `None` while it must wait for one or for the throttle, and if nothing has changed.
+    fn ready_at(&self, track: Track) -> Option<Time> {
         let next = &self.tracks.of(track).next;
         let due = next.due.filter(|_| self.tracks.is_free(track) && !self.throttle.stops(track))?;
-        let paced = if next.is_full() { Time::IMMEDIATELY } else { due.max(self.pace.next()) };
-        Some(paced.max(self.tracks.gives_way_until(track)))
+        Some(if next.is_full() { Time::IMMEDIATELY } else { due.max(self.tracks.pace_of(next).next()) })
+    }
+
+    /// Same as [`Self::ready_at`], but includes the time for which the commit gives way.
+    fn commit_at(&self, track: Track) -> Option<Time> {
+        Some(self.ready_at(track)?.max(self.tracks.gives_way_until(track)))
     }
 
     fn begin_commit(&mut self, track: Track, now: Time) {
         let mut commit = Vec::new();
         let commits = self.tracks.of_mut(track);
         let cycle = std::mem::take(&mut commits.next);
-        let is_full = cycle.is_full();
-        for tenant in cycle.tenants {
+        for &tenant in &cycle.tenants {
             let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
                 continue;
             };
@@ -682,10 +685,7 @@ impl Home {
             return;
         }
         commits.began = now;
-        // A flood must not set the pace of the other track.
-        if !is_full {
-            self.pace.begin(cycle.operations, now);
-        }
+        self.tracks.move_pace(&cycle, now);
         if track == Track::Sparse && !self.tracks.backlog.is_idle() {
             self.shared_until = now.plus_millis(SHARING_MS);
         }

@@ -117,12 +117,14 @@ pub const LOST_LOG_MS: u64 = 60_000;
 /// Cost of the steps after which a home leaves the processor to sessions, in bytes: about as long as the turn of a session.
 pub const HOME_TURN_BYTES_MAX: u64 = 32 * 1024;
 /// Cost of one such turn while tenants with little work share the home with a backlog, in bytes. Their sessions then run sooner.
-pub const HOME_SHARED_TURN_BYTES_MAX: u64 = 8 * 1024;
+pub const HOME_SHARED_TURN_BYTES_MAX: u64 = COMMIT_QUANTUM_BYTES;
 /// Size of the waiting operations, and cost in one commit, up to which a tenant counts as having little work, in bytes. Such tenants
 /// have their own sequence of commits, a *track*.
 pub const SPARSE_BYTES_MAX: u64 = 16 * 1024;
 /// Longest wait of a backlog for one commit of that track, in microseconds. A longer commit waits for the disk, and not for the processor.
 pub const GIVE_WAY_US_MAX: u64 = 4000;
+/// Time for which a backlog also lets new commits of that track go first, in microseconds: several syncs of a fast disk.
+pub const GIVE_WAY_PATIENCE_US: u64 = 2000;
 /// Maximum size of the messages in one commit of a cell while that track is in use, in bytes: its commits wait for such a statement.
 pub const CELL_SHARED_COMMIT_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
     CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX,
-    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, GIVE_WAY_US_MAX,
+    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX,
 };
 use glocal_core::time::Time;
 
+use super::pace::CommitPace;
 use crate::keeper::{Answer, Operation};
 
 /// One of the two commits that can run at once. They have no tenant in common.
@@ -56,6 +57,10 @@ impl Commits {
 pub(super) struct Tracks {
     pub(super) sparse: Commits,
     pub(super) backlog: Commits,
+    /// Pace of both tracks, except for [short](Cycle::is_short) cycles.
+    pace: CommitPace,
+    /// Pace of short cycles. With a common pace, small tenants would wait for the longest pause after each commit of a flood.
+    short_pace: CommitPace,
 }
 
 impl Tracks {
@@ -102,10 +107,30 @@ impl Tracks {
         cycle
     }
 
-    /// Returns the time until which the backlog track waits for a running sparse commit. Both would compete for the processor and the log.
-    /// The backlog collects more meanwhile, so it needs fewer commits. The sparse track never waits.
+    /// Returns the pace that a cycle follows unless it is full.
+    pub(super) const fn pace_of(&self, cycle: &Cycle) -> CommitPace {
+        if cycle.is_short { self.short_pace } else { self.pace }
+    }
+
+    /// Notes that the commit of a cycle begins.
+    pub(super) fn move_pace(&mut self, cycle: &Cycle, now: Time) {
+        if cycle.is_short {
+            self.short_pace.begin(cycle.operations, now);
+        } else if !cycle.is_full() {
+            // A full cycle is a flood, which must not delay the first commit of a small tenant.
+            self.pace.begin(cycle.operations, now);
+        }
+    }
+
+    /// Returns the time until which a ready commit of the backlog track waits for a running sparse one. Both would compete for the
+    /// processor and the log. The backlog collects more meanwhile, so it needs fewer commits. The sparse track never waits.
+    ///
+    /// Sparse commits can follow each other without a gap, so those that begin after [`GIVE_WAY_PATIENCE_US`] do not count.
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
-        let gives_way = track == Track::Backlog && self.backlog.next.is_short && !self.sparse.running.is_empty();
+        let next = &self.backlog.next;
+        let is_patient =
+            next.ready_since.is_some_and(|since| self.sparse.began < since.plus_micros(GIVE_WAY_PATIENCE_US));
+        let gives_way = track == Track::Backlog && next.is_short && is_patient && !self.sparse.running.is_empty();
         if gives_way { self.sparse.began.plus_micros(GIVE_WAY_US_MAX) } else { Time::IMMEDIATELY }
     }
 
@@ -146,6 +171,8 @@ pub(super) struct Cycle {
     pub(super) costs: BTreeMap<TenantKey, u64>,
     /// Time at which the most urgent change should be stored.
     pub(super) due: Option<Time>,
+    /// Time from which only the other track has kept its commit from beginning.
+    pub(super) ready_since: Option<Time>,
 }
 
 impl Cycle {

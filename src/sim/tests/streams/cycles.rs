@@ -1,5 +1,6 @@
 //! Timing and fairness of commit cycles.
 
+use glocal_core::limits::{GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX};
 use glocal_core::name::SiteName;
 use glocal_stream::home::Totals;
 
@@ -67,24 +68,75 @@ fn a_tenant_with_a_steady_trickle_leaves_the_commits_of_a_flood_after_its_burst(
     assert!(waits[100..].iter().all(|wait| *wait < flood_commit_us), "{waits:?}");
 }
 
-#[test]
-fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
-    let mut world = World::new(1, 2, &json!({}));
-    world.backlog_ms = 1;
+/// Runs a flood beside a small tenant that publishes at this interval, and keeps the starts of the commits in the last 100 ms.
+/// Returns the small tenant's longest wait in this time, in microseconds.
+fn share_with_flood(world: &mut World, interval_ms: u64, flood: impl Fn(&mut World)) -> u64 {
+    let mut sent = Vec::new();
     for round in 0..200 {
         if round == 100 {
             world.starts.clear();
+            sent.clear();
         }
-        fill_queue(&mut world);
-        world.send(SECOND, "q.a", "", "honest");
+        flood(world);
+        if round % interval_ms == 0 {
+            sent.push((world.send(SECOND, "q.a", "", "honest"), world.time));
+        }
         world.pass(1);
     }
-    let starts = |wanted| world.starts.iter().filter(move |(track, _)| *track == wanted).map(|(_, time)| *time);
-    for small in starts(Track::Sparse) {
-        let end = small.plus_millis(world.commit_ms);
-        assert_eq!(starts(Track::Backlog).find(|flood| small < *flood && *flood < end), None);
+    let starts = std::mem::take(&mut world.starts);
+    world.pass(100);
+    world.starts = starts;
+    sent.into_iter().map(|(token, time)| world.take(token).unwrap().time.micros_since(time)).max().unwrap()
+}
+
+fn starts(world: &World, wanted: Track) -> Vec<Time> {
+    world.starts.iter().filter(|(track, _)| *track == wanted).map(|(_, time)| *time).collect()
+}
+
+/// Sends a little more than the sparse track takes, but too little to fill a commit.
+fn send_steadily(world: &mut World) {
+    (0..70).for_each(|_| _ = world.send(FIRST, "q.a", "", &"x".repeat(256)));
+}
+
+#[test]
+fn a_flood_that_the_store_keeps_up_with_does_not_set_the_pace_of_a_small_tenant() {
+    let [alone, beside] = [|_: &mut World| {}, send_steadily].map(|flood| {
+        let mut world = World::new(1, 2, &json!({}));
+        world.commit_ms = 0;
+        share_with_flood(&mut world, 1, flood)
+    });
+    assert_eq!(beside, alone);
+}
+
+#[test]
+fn a_flood_begins_its_commits_in_the_gaps_between_those_of_a_small_tenant() {
+    for flood in [fill_queue, send_steadily] {
+        let mut world = World::new(1, 2, &json!({}));
+        world.commit_ms = 1;
+        share_with_flood(&mut world, 2, flood);
+        let floods = starts(&world, Track::Backlog);
+        for small in starts(&world, Track::Sparse) {
+            let running = small..small.plus_millis(world.commit_ms);
+            assert_eq!(floods.iter().find(|start| running.contains(start)), None);
+        }
+        assert!(starts(&world, Track::Sparse).len() >= 50 && floods.len() > 40, "{:?}", world.starts);
     }
-    assert!(starts(Track::Sparse).count() > 40 && starts(Track::Backlog).count() > 20);
+}
+
+#[test]
+fn a_flood_gets_its_commits_if_those_of_a_small_tenant_leave_no_gap() {
+    for commit_ms in [1, 2, 3, 10] {
+        let mut world = World::new(1, 2, &json!({}));
+        world.commit_ms = commit_ms;
+        share_with_flood(&mut world, 1, fill_queue);
+        let floods = starts(&world, Track::Backlog);
+        assert!(floods.len() > 5, "{} commits of {commit_ms} ms", floods.len());
+        let longest_us = floods.windows(2).map(|pair| pair[1].micros_since(pair[0])).max().unwrap();
+        // The simulated store reports a commit 100 µs after its time.
+        let commit_us = 1000 * commit_ms + 100;
+        let waiting_us_max = GIVE_WAY_PATIENCE_US + commit_us.min(GIVE_WAY_US_MAX);
+        assert!(longest_us <= commit_us + waiting_us_max, "{longest_us} µs between commits of {commit_ms} ms");
+    }
 }
 
 #[test]
