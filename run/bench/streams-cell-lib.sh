@@ -42,7 +42,7 @@ new_cell() {
 # serve_in_cell NODE
 serve_in_cell() {
     rm -f "$WORK/ready"
-    broker "$MESH_DIR/$1.log" "$MESH_BIN" run -c "$MESH_DIR/nodes/$1/node.toml" -D ready_file="$WORK/ready"
+    broker "$MESH_DIR/$1.log" "$MESH_BIN" run -c "$MESH_DIR/nodes/$1/node.toml" -D ready_file="$WORK/ready" "${PROMPT_INFO[@]}"
     wait_for 60 test -s "$WORK/ready" || did_not_start "$1" "$MESH_DIR/$1.log"
     PID[$1]=$BROKER_PID
 }

@@ -114,9 +114,12 @@ new_fabric() {
     make_fabric
 }
 
+# The load never begins with TLS. A wait for it on each connection would let a flood run alone for seconds, and raise its rate.
+PROMPT_INFO=(-D nats_tls_first_ms=0)
+
 serve_glocal() {
     rm -f "$WORK/ready"
-    broker "$MESH_DIR/glocal.log" "$MESH_BIN" run -c "$NODE/node.toml" -D ready_file="$WORK/ready"
+    broker "$MESH_DIR/glocal.log" "$MESH_BIN" run -c "$NODE/node.toml" -D ready_file="$WORK/ready" "${PROMPT_INFO[@]}"
     wait_for 60 test -s "$WORK/ready" || did_not_start glocal "$MESH_DIR/glocal.log"
     AT[glocal]=127.0.0.1:$(node_key $HOME_NODE nats_port) PID[glocal]=$BROKER_PID
 }
@@ -271,6 +274,7 @@ commits_above() { [ "$(commits)" -gt "$1" ]; }
 fairness_round() {
     local share=$((RATE / 12)) flooded=${3:-$1} fabric=${4:-$MESH_DIR} others size before flood end
     others=(queue --first-tenant 1 --tenants 11 --workers 3 --batch 10 --rate "$share" --seconds "$(calculate "$LENGTH_S / 2")")
+    others+=(--broker "broker=${PID[$1]}")
     load "$1" "$1.alone" "${others[@]}"
     for size in "${FLOOD_SIZES[@]}"; do
         before=$(MESH_DIR=$fabric commits) end=$WORK/end.$1.$2.$size
@@ -287,7 +291,7 @@ fairness_round() {
 
 FLOOD_SIZES=(256 65536)
 
-latencies() { say "finished p50 $(result "$1" finished_p50_ms) ms, p99 $(result "$1" finished_p99_ms) ms"; }
+latencies() { say "finished p50 $(result "$1" finished_p50_ms) ms, p99 $(result "$1" finished_p99_ms) ms, $(result "$1" broker_busy 2) cores"; }
 p99_ratio() { calculate "$(result "$1" finished_p99_ms 3) / $(result "$2" finished_p99_ms 3)"; }
 
 # report_fairness PART SERVER…: judges the first server.
@@ -326,7 +330,7 @@ part_fairness() {
         servers+=(baseline)
         MESH_BIN=$BASELINE new_fabric 12
         MESH_BIN=$BASELINE serve_glocal
-        fabrics[baseline]=$MESH_DIR AT[baseline]=${AT[glocal]}
+        fabrics[baseline]=$MESH_DIR AT[baseline]=${AT[glocal]} PID[baseline]=${PID[glocal]}
     fi
     if $APART; then
         new_fabric 12
@@ -340,7 +344,7 @@ part_fairness() {
     fabrics[glocal]=$MESH_DIR
     for ((round = 0; round < ROUNDS; round++)); do
         for server in "${servers[@]}"; do MESH_DIR=${fabrics[$server]} fairness_round "$server" "$round"; done
-        if $APART; then AT[apart]=${AT[glocal]} && fairness_round apart "$round" idle "${fabrics[idle]}"; fi
+        if $APART; then AT[apart]=${AT[glocal]} PID[apart]=${PID[glocal]} && fairness_round apart "$round" idle "${fabrics[idle]}"; fi
     done
     if $APART; then servers+=(apart); fi
 
