@@ -124,6 +124,18 @@ fn a_flood_begins_its_commits_in_the_gaps_between_those_of_a_small_tenant() {
 }
 
 #[test]
+fn a_flood_gives_way_to_a_commit_that_is_ready_at_the_same_time() {
+    let mut world = World::new(1, 2, &json!({}));
+    share_with_flood(&mut world, 2, send_steadily);
+    world.starts.clear();
+    send_steadily(&mut world);
+    world.send(SECOND, "q.a", "", "honest");
+    world.pass(20);
+    let [small, flood] = [Track::Sparse, Track::Backlog].map(|track| starts(&world, track)[0]);
+    assert!(flood >= small.plus_millis(world.commit_ms), "{:?}", world.starts);
+}
+
+#[test]
 fn a_flood_gets_its_commits_if_those_of_a_small_tenant_leave_no_gap() {
     for commit_ms in [1, 2, 3, 10] {
         let mut world = World::new(1, 2, &json!({}));
