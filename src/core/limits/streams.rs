@@ -123,8 +123,9 @@ pub const HOME_SHARED_TURN_BYTES_MAX: u64 = COMMIT_QUANTUM_BYTES;
 pub const SPARSE_BYTES_MAX: u64 = 16 * 1024;
 /// Longest wait of a backlog for one commit of that track, in microseconds. A longer commit waits for the disk, and not for the processor.
 pub const GIVE_WAY_US_MAX: u64 = 4000;
-/// Time for which a backlog also lets new commits of that track go first, in microseconds: several syncs of a fast disk.
-pub const GIVE_WAY_PATIENCE_US: u64 = 2000;
+/// Time for which a backlog's ready commit lets new commits of small tenants go first, in microseconds. It covers two commits on a
+/// fast disk. A slower disk leaves no gap between them, so a longer wait would only cost the backlog its turn.
+pub const GIVE_WAY_PATIENCE_US: u64 = 1000;
 /// Maximum size of the messages in one commit of a cell while that track is in use, in bytes: its commits wait for such a statement.
 pub const CELL_SHARED_COMMIT_BYTES_MAX: u64 = 256 * 1024;
 /// Size of the operations of one tenant that wait at its home, in bytes. Further ones wait in lanes, and slow their publishers.

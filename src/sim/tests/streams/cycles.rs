@@ -68,6 +68,26 @@ fn a_tenant_with_a_steady_trickle_leaves_the_commits_of_a_flood_after_its_burst(
     assert!(waits[100..].iter().all(|wait| *wait < flood_commit_us), "{waits:?}");
 }
 
+#[test]
+fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
+    let mut world = World::new(1, 2, &json!({}));
+    world.backlog_ms = 1;
+    for round in 0..200 {
+        if round == 100 {
+            world.starts.clear();
+        }
+        fill_queue(&mut world);
+        world.send(SECOND, "q.a", "", "honest");
+        world.pass(1);
+    }
+    let starts = |wanted| world.starts.iter().filter(move |(track, _)| *track == wanted).map(|(_, time)| *time);
+    for small in starts(Track::Sparse) {
+        let end = small.plus_millis(world.commit_ms);
+        assert_eq!(starts(Track::Backlog).find(|flood| small < *flood && *flood < end), None);
+    }
+    assert!(starts(Track::Sparse).count() > 40 && starts(Track::Backlog).count() > 20);
+}
+
 /// Runs a flood beside a small tenant that publishes at this interval, and keeps the starts of the commits in the last 100 ms.
 /// Returns the small tenant's longest wait in this time, in microseconds.
 fn share_with_flood(world: &mut World, interval_ms: u64, flood: impl Fn(&mut World)) -> u64 {
