@@ -114,7 +114,8 @@ new_fabric() {
     make_fabric
 }
 
-# The load never begins with TLS. A wait for it on each connection would let a flood run alone for seconds, and raise its rate.
+# By default, the broker waits 50 ms for a TLS handshake before it sends INFO. While the other tenants connect, a flood would then run
+# alone for seconds, and its rate would look too high.
 PROMPT_INFO=(-D nats_tls_first_ms=0)
 
 serve_glocal() {

@@ -641,7 +641,7 @@ impl Home {
         self.timers.set(tenant, next);
     }
 
-    /// Returns the time at which the next commit of a track is ready. Returns `None` while it must wait for one or for the throttle, and if nothing has changed.
+    /// Returns the time at which the next commit of a track is ready. Returns `None` if nothing has changed, or while a running commit or the throttle stops it.
     fn ready_at(&self, track: Track) -> Option<Time> {
         let next = &self.tracks.of(track).next;
         let due = next.due.filter(|_| self.tracks.is_free(track) && !self.throttle.stops(track))?;

@@ -112,7 +112,7 @@ impl Tracks {
         if cycle.is_short { self.short_pace } else { self.pace }
     }
 
-    /// Notes that the commit of a cycle begins.
+    /// Delays the next commit that has the same pace as this cycle, whose commit begins.
     pub(super) fn move_pace(&mut self, cycle: &Cycle, now: Time) {
         if cycle.is_short {
             self.short_pace.begin(cycle.operations, now);
@@ -125,7 +125,7 @@ impl Tracks {
     /// Returns the time until which a ready commit of the backlog track waits for a running sparse one. Both would compete for the
     /// processor and the log. The backlog collects more meanwhile, so it needs fewer commits. The sparse track never waits.
     ///
-    /// Sparse commits can follow each other without a gap, so those that begin after [`GIVE_WAY_PATIENCE_US`] do not count.
+    /// Sparse commits can follow each other without a gap, so the backlog gives way to no new one after it has waited [`GIVE_WAY_PATIENCE_US`].
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
         let next = &self.backlog.next;
         let is_patient =
@@ -171,7 +171,7 @@ pub(super) struct Cycle {
     pub(super) costs: BTreeMap<TenantKey, u64>,
     /// Time at which the most urgent change should be stored.
     pub(super) due: Option<Time>,
-    /// Time from which only the other track has kept its commit from beginning.
+    /// Time at which its commit became ready. From then on, it only gives way to the other track.
     pub(super) ready_since: Option<Time>,
 }
 
