@@ -21,7 +21,8 @@ JOBS_MAX=4
 JOBS_DIR=$(mktemp -d "${TMPDIR:-/tmp}/glocal-jobs.XXXXXX")
 # Names of the running jobs, by process id.
 declare -A JOB_NAMES=()
-FAILED_JOBS=()
+# Names of the jobs that have failed since the last finish_jobs, by process id.
+declare -A FAILED_JOBS=()
 # Lines of the report.
 TIMES=()
 
@@ -74,7 +75,7 @@ collect_jobs() {
             note_time "  $name" "$seconds"
         else
             note_time "  $name" "$seconds" FAILED
-            FAILED_JOBS+=("$name")
+            FAILED_JOBS[$pid]=$name
         fi
     done
 }
@@ -92,11 +93,15 @@ start_job() {
 }
 
 # Waits for all jobs. Fails if one of them has failed since the last call.
+# It repeats the errors of these jobs, because a CI service may keep only the end of a long log.
 finish_jobs() {
+    local pid
     await_jobs 0
     [ ${#FAILED_JOBS[@]} -gt 0 ] || return 0
-    printf '\nfailed: %s' "${FAILED_JOBS[@]}"
-    printf '\n'
+    for pid in "${!FAILED_JOBS[@]}"; do
+        printf '\nfailed: %s\n' "${FAILED_JOBS[$pid]}"
+        sed -e '/^ok /d' -e 's/^/  /' "$JOBS_DIR/$pid.log" | tail -n 40
+    done
     FAILED_JOBS=()
     return 1
 }
