@@ -5,6 +5,8 @@
 #   MESH_DIR/nodes/HOST   the state_dir of its broker, so that metric and log_file of lib.sh work with a host's name
 #   MESH_DIR/homes/HOST   the home of its user, with the contexts
 # The controller is always the host 'hq'.
+# shellcheck source=run/lib/clock.sh
+source "$REPO/run/lib/clock.sh"
 
 # If true, each host runs in the network namespace of its name (lib/netns.sh).
 HOSTS_HAVE_NAMESPACES=false

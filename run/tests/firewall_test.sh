@@ -260,7 +260,8 @@ must 'the distant agent joins' on ship join "$TOKEN" --proxy "${NETWORKS[ship]}.
 
 # A command waits only briefly for the renewal of a certificate that is due, but still valid.
 renews_in_passing() {
-    local file before HOST_VARIABLES=("LD_PRELOAD=$("$REPO/run/faketime.sh" -m -f +0 printenv LD_PRELOAD)" FAKETIME=+70d FAKETIME_DONT_FAKE_MONOTONIC=1)
+    local file before HOST_VARIABLES
+    shift_clock +70d
     file=$(context_field ship distant cert)
     before=$(<"$file")
     on ship whoami || true

@@ -591,8 +591,6 @@ case_paced() {
 
 serial() { certificate "$(joined "$1" cert)" -serial; }
 is_renewed() { [ "$(serial "$1")" != "$2" ]; }
-set_clock() { say "$1" >"$RUN/clock.new" && mv "$RUN/clock.new" "$RUN/clock"; }
-
 join_through_proxy() {
     local token
     sed -i -e '/^leaf_days *=/d' -e '1i leaf_days = 1' "$(state_of "$1")/fabric/plan.toml" && on "$1" fabric apply --wait || return 1
@@ -604,9 +602,8 @@ case_renewal() {
     local port first second
     need_tool faketime
     need_tool tinyproxy
-    local HOST_VARIABLES=("LD_PRELOAD=$("$REPO/run/faketime.sh" -m -f +0 printenv LD_PRELOAD)" "FAKETIME_TIMESTAMP_FILE=$RUN/clock"
-        FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1)
-    set_clock +0
+    local HOST_VARIABLES
+    share_clock
     port=$(free_ports 1)
     printf '%s\n' "Port $port" 'Listen 127.0.0.1' 'Timeout 600000' >"$RUN/tinyproxy.conf"
     serve proxy tinyproxy -d -c "$RUN/tinyproxy.conf"

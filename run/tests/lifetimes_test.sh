@@ -33,25 +33,20 @@ esac
 
 need_tool openssl
 need_tool faketime
-# The command knows the place of the library, which depends on the machine.
-LIBRARY=$("$REPO/run/faketime.sh" -m -f +0 printenv LD_PRELOAD)
 LEAF_DAYS=90
 DAY_S=86400
 STEP_DAYS=6
 
 # ── The clock ─────────────────────────────────────────────────────────────────
 
-# Gives all hosts one clock. Without a cache, they see each step at the same time.
 start_clock() {
-    HOST_VARIABLES=("LD_PRELOAD=$LIBRARY" "FAKETIME_TIMESTAMP_FILE=$MESH_DIR/run/clock" FAKETIME_NO_CACHE=1
-        FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1)
+    share_clock
     set_day 0
 }
 
 set_day() {
     DAY=$1
-    say "+${DAY}d" >"$MESH_DIR/run/clock.new"
-    mv "$MESH_DIR/run/clock.new" "$MESH_DIR/run/clock"
+    set_clock "+${DAY}d"
 }
 
 # ── Steps ─────────────────────────────────────────────────────────────────────
@@ -134,8 +129,8 @@ KEYS=$(keys)
 joins_with_wrong_clock() {
     local token
     token=$(agent_token acme/hq/early)
-    # This variable has priority over the file.
-    local HOST_VARIABLES=("${HOST_VARIABLES[@]}" FAKETIME=-400d)
+    local HOST_VARIABLES
+    shift_clock -400d
     on early join "$token" >"$MESH_DIR/run/early.out" 2>&1
     cat "$MESH_DIR/run/early.out"
     [ "$(grep -oE '20[0-9]{2}-[0-9]{2}-[0-9]{2}' "$MESH_DIR/run/early.out" | cut -c 1-4 | sort -u | wc -l)" -ge 2 ] &&

@@ -132,7 +132,7 @@ check 'nothing counts twice' is_exact t5
 
 say '── a wrong clock, and a name that returns'
 stop_broker b2
-HOST_VARIABLES=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" FAKETIME=+3d FAKETIME_DONT_FAKE_MONOTONIC=1)
+shift_clock +3d
 must 'b2 starts three days ahead' start_broker b2
 HOST_VARIABLES=()
 must 'a client publishes there' on b2 pub a 123 --server "127.0.0.1:${PORTS[2]}" --root "$RUN/t5/app/root.pem" --cert "$RUN/t5/app/agent.pem" --key "$RUN/t5/app/agent.key"

@@ -168,7 +168,7 @@ def make_fabric_sample(binary, sample, readings):
         kinds = keys_of_plan(mesh, binary) | {f"{mesh.state_dir(HUB)}/stream-key": "streams", "export.key": "streams"}
         write_keys(DIRECTORY, kinds)
         # The bundle is past half of its validity, so the re-signer renews it.
-        mesh.run("faketime", "-f", "-20d", binary, "fabric", "apply", "fabric.toml", "--out", ".")
+        mesh.run(str(REPO / "run/faketime.sh"), "-f", "-20d", binary, "fabric", "apply", "fabric.toml", "--out", ".")
         mesh.add_contexts(binary)
         mesh.run(binary, "context", "use", "alice")
         mesh.start_all(binary)

@@ -104,9 +104,7 @@ stop_broker b1
 must 'the hub is alone' on hq fabric remove broker plant/b1 --yes
 stop_broker hq
 # The root ends after ten years.
-at_day() {
-    HOST_VARIABLES=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" "FAKETIME=+$1d" FAKETIME_DONT_FAKE_MONOTONIC=1)
-}
+at_day() { shift_clock "+$1d"; }
 sed -i '1i leaf_days = 825' "$(state_of hq)/fabric/plan.toml"
 must 'certificates get a long life' on hq fabric apply
 for day in 0 800 1600 2400 3200 3400; do

@@ -25,7 +25,8 @@ check 'now it counts' test "$(status_of hq .backup.age_s)" -lt 600
 
 back_up_ahead() {
     # shellcheck disable=SC2034 # 'on' uses it
-    local -a HOST_VARIABLES=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" FAKETIME=+400d FAKETIME_DONT_FAKE_MONOTONIC=1)
+    local -a HOST_VARIABLES
+    shift_clock +400d
     back_up hq
 }
 must 'a backup with the clock 400 days ahead' back_up_ahead

@@ -10,11 +10,8 @@ source "$REPO/run/lib/rekey.sh"
 
 need_tool faketime
 STEPS=${REVOCATION_STEPS:-40}
-CLOCK=$MESH_DIR/clock
 MINUTES=0
-say +0m >"$CLOCK"
-HOST_VARIABLES=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" "FAKETIME_TIMESTAMP_FILE=$CLOCK" FAKETIME_CACHE_DURATION=1
-    FAKETIME_DONT_FAKE_MONOTONIC=1)
+share_clock
 REVOKED=()
 VICTIM=
 CLIENTS=0
@@ -47,8 +44,8 @@ operator_revokes() {
 
 operator_revokes_with_a_slow_clock() {
     # shellcheck disable=SC2034 # 'on' uses it
-    local -a HOST_VARIABLES=("${HOST_VARIABLES[@]}" "FAKETIME=+$((MINUTES - 20))m")
-    [ "$MINUTES" -ge 20 ] || HOST_VARIABLES[-1]=FAKETIME=-20m
+    local -a HOST_VARIABLES
+    shift_clock "$(printf '%+dm' $((MINUTES - 20)))"
     must "with a slow clock, the operator revokes $VICTIM" on hq revoke --agent "acme/hq/$VICTIM" --force
 }
 slow_revocation() { operator_revokes_with_a_slow_clock && note_revoked; }
@@ -85,9 +82,7 @@ thieves_renew() { for thief in "${REVOKED[@]}"; do on "$thief" renew --force >/d
 
 time_passes() {
     MINUTES=$((MINUTES + 15))
-    say "+${MINUTES}m" >"$CLOCK"
-    # Each process reads the file again within a second.
-    sleep 1.1
+    set_clock "+${MINUTES}m"
 }
 
 site_leaves() { site_returns && AWAY=${1:-${SITES[RANDOM % 2]}} && stop_broker "$AWAY"; }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::machine::{Broker, Hub, Machine};
 use super::sites::{native_address, said, says, soon_says};
 use crate::support::disk::SmallDisk;
-use crate::support::eventually_blocking;
+use crate::support::{eventually_blocking, faketime};
 
 /// A site with the stream `log`, which the home collects, and with a mirror of the home's bucket `config`.
 struct Plant {
@@ -230,7 +230,7 @@ fn a_pull_behind_a_silent_edge_gets_no_job() {
     });
     plant.broker.kill();
     for worker in &mut workers {
-        let _ = (worker.kill(), worker.wait());
+        faketime::kill(worker);
     }
     eventually_blocking("a silence", || (plant.hub.broker.metric("glocal_edge_silences_total", &[]) > 0).then_some(()));
     said(hq, "stream put jobs.a first", 0);

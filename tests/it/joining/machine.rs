@@ -172,8 +172,7 @@ impl Broker {
     }
 
     pub(super) fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        faketime::kill(&mut self.child);
     }
 }
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::machine::{Hub, Machine};
 use super::sites::{native_address, said, says, soon_says};
-use crate::support::eventually_blocking;
+use crate::support::{eventually_blocking, faketime};
 
 /// Returns the name and another field of each object that a command prints.
 #[track_caller]
@@ -124,8 +124,7 @@ fn a_broker_names_the_clients_that_still_use_an_ending_certificate() {
     says(hq, "status", 0, "certificates of acme end soon: hq/press at ");
     hub.broker.page_shows("Certificates end soon: 1 client of acme");
     assert_eq!(hub.broker.metric("glocal_ending_certificate_connections", &["acme"]), 1);
-    subscriber.kill().unwrap();
-    subscriber.wait().unwrap();
+    faketime::kill(&mut subscriber);
 
     // A short connection is remembered until the client comes with its new certificate.
     let is_closed = || (hub.broker.metric("glocal_ending_certificate_connections", &["acme"]) == 0).then_some(());

@@ -51,12 +51,7 @@ impl Running {
 
     pub(super) fn kill_brokers(&mut self) {
         for mut broker in self.brokers.drain(..) {
-            let _ = broker.kill();
-            let _ = broker.wait();
-            // libfaketime removes its files only at an orderly exit.
-            for file in ["faketime_shm", "sem.faketime_sem"] {
-                let _ = std::fs::remove_file(format!("/dev/shm/{file}_{}", broker.id()));
-            }
+            faketime::kill(&mut broker);
         }
     }
 

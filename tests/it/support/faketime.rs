@@ -1,6 +1,6 @@
 //! libfaketime, which sets the wall clock of another process.
 
-use std::process::Command;
+use std::process::{Child, Command};
 use std::sync::LazyLock;
 
 /// Path of the library, for `LD_PRELOAD`.
@@ -10,3 +10,12 @@ pub(crate) static LIBRARY: LazyLock<String> = LazyLock::new(|| {
     assert!(output.status.success(), "faketime is needed (apt-get install faketime): {output:?}");
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 });
+
+/// Kills a process that runs with the library, and removes its shared clock. The library does that only at an orderly exit.
+pub(crate) fn kill(child: &mut Child) {
+    let _ = child.kill();
+    let _ = child.wait();
+    for file in ["faketime_shm", "sem.faketime_sem"] {
+        let _ = std::fs::remove_file(format!("/dev/shm/{file}_{}", child.id()));
+    }
+}

@@ -124,6 +124,16 @@ fn scripts_are_strict_and_can_be_run() {
     report("scripts", &breaches);
 }
 
+/// The bare command fails if a killed process with the same number has left its shared clock behind.
+#[test]
+fn scripts_start_faketime_through_its_wrapper() {
+    let calls = ["$(faketime ", "faketime -", "faketime now", "(\"faketime\","];
+    let is_script = |file: &String| (file.ends_with(".sh") || file.ends_with(".py")) && file != "run/faketime.sh";
+    let has_call = |file: &String| text(file).is_some_and(|text| calls.iter().any(|call| text.contains(call)));
+    let breaches: Vec<String> = files().into_iter().filter(is_script).filter(has_call).collect();
+    report("use run/lib/clock.sh or run/faketime.sh", &breaches);
+}
+
 #[test]
 fn test_tools_do_not_retry_and_no_test_is_left_out() {
     assert!(text(".config/nextest.toml").unwrap().contains("\nretries = 0\n"));
