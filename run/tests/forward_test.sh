@@ -591,6 +591,7 @@ case_paced() {
 
 serial() { certificate "$(joined "$1" cert)" -serial; }
 is_renewed() { [ "$(serial "$1")" != "$2" ]; }
+
 join_through_proxy() {
     local token
     sed -i -e '/^leaf_days *=/d' -e '1i leaf_days = 1' "$(state_of "$1")/fabric/plan.toml" && on "$1" fabric apply --wait || return 1
