@@ -113,6 +113,8 @@ start_traffic() {
     local site
     touch "$MESH_DIR/run/traffic"
     for site in "${SITES[@]}"; do
+        # The caller may count the lines before the background shell has opened the file.
+        touch "$MESH_DIR/run/$site.answered"
         store_readings "$site" >>"$MESH_DIR/run/$site.answered" 2>>"$MESH_DIR/run/$site.traffic.err" </dev/null &
         say "$!" >"$MESH_DIR/run/$site-traffic.sub"
         disown
