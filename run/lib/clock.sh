@@ -13,7 +13,7 @@ share_clock() {
     preload_faketime "FAKETIME_TIMESTAMP_FILE=$MESH_DIR/run/clock" FAKETIME_NO_CACHE=1
 }
 
-# set_clock OFFSET: replaces the file atomically, because a process that starts with an empty one exits.
+# set_clock OFFSET: replaces the clock file atomically, because libfaketime cannot parse an empty file.
 set_clock() {
     say "$1" >"$MESH_DIR/run/clock.new"
     mv "$MESH_DIR/run/clock.new" "$MESH_DIR/run/clock"
@@ -22,7 +22,7 @@ set_clock() {
 # preload_faketime VARIABLE=VALUE…
 preload_faketime() {
     local library
-    # The command knows the library's path. With -m, it names the thread-safe one.
+    # The library's path depends on the machine, so faketime is asked for it. The option -m chooses the thread-safe library.
     library=$("$REPO/run/faketime.sh" -m -f +0 printenv LD_PRELOAD) || die 'libfaketime was not found' 'apt-get install faketime'
     # shellcheck disable=SC2034 # lib/join.sh uses it
     HOST_VARIABLES=("LD_PRELOAD=$library" FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 "$@")

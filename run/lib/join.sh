@@ -226,7 +226,7 @@ joined() { jq -r "[.$2] | flatten | first" "$MESH_DIR/run/$1.joined"; }
 # in_background NAME HOST ARGUMENT…: a command that runs until stop_subscriber NAME, and prints into MESH_DIR/run/NAME.out.
 in_background() {
     local base=$MESH_DIR/run/$1
-    # The caller may read them before the background shell has opened them.
+    # The caller may read these files before the background shell has opened them.
     truncate -s 0 "$base.out" "$base.err"
     exec_on "${@:2}" >"$base.out" 2>"$base.err" </dev/null &
     say "$!" >"$base.sub"

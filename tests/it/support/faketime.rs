@@ -11,10 +11,10 @@ pub(crate) static LIBRARY: LazyLock<String> = LazyLock::new(|| {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 });
 
-/// Kills a process that runs with the library, and removes its shared clock. The library does that only at an orderly exit.
+/// Kills a process that runs with the library, and removes its shared clock. The library removes the clock only at an orderly exit.
 pub(crate) fn kill(child: &mut Child) {
-    let _ = child.kill();
-    let _ = child.wait();
+    child.kill().unwrap();
+    child.wait().unwrap();
     for file in ["faketime_shm", "sem.faketime_sem"] {
         let _ = std::fs::remove_file(format!("/dev/shm/{file}_{}", child.id()));
     }
