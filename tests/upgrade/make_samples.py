@@ -25,6 +25,7 @@ from contents import (
     fill_readings,
     fill_streams,
 )
+from factory import make_factory_samples
 from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
 from mesh import BROKERS, EAST, HUB, SAMPLES, WEST, Mesh
@@ -265,6 +266,7 @@ def save_devices(mesh, binary, sample):
 
     mesh.stop(EAST)
     publish_in_cut(home, site)
+    home.leave_owed_values()
     open_ids = {"home": home.fill()}
     mesh.run(binary, "stream", "export", "acme", sample / "devices-home.streams", *EXPORT_KEY, *at_home)
     mesh.run(binary, "backup", sample / "devices-home.backups", *EXPORT_KEY, *at_home)
@@ -358,7 +360,7 @@ def main(commit, binary):
         make_cell_sample(binary, sample, readings)
     make_sites_sample(binary, sample)
     make_devices_sample(binary, sample)
-    for make in [make_joined_sample, make_rekey_sample]:
+    for make in [make_joined_sample, make_rekey_sample, make_factory_samples]:
         with empty_directory():
             make(binary, DIRECTORY, sample)
     save_frames(commit, sample)

@@ -138,15 +138,20 @@ COMMANDS_SINCE_BACKUPS = [
     f"status {HUB_STATE}",
 ]
 
+COMMANDS_SINCE_LOGINS = [
+    "proxy add-login press-7 --logins logins",
+    "proxy remove-login press-7 --logins logins",
+]
+
 # Only some runs have these names: they need a drop, a cut, a warning, or time to measure a growth. So no list of a release has them.
 INCIDENTAL = re.compile(
-    r"json status .*(\.(drops|cut_off|duplicates|left_streams|problems)\[\]|_lasts_s|growth_bytes_per_hour)"
+    r"json status .*(\.(drops|cut_off|drained_sites|duplicates|left_streams|problems)\[\]|_lasts_s|growth_bytes_per_hour)"
     r"|json fabric rekey \$\.(absent|confirmed|pending|warnings)\[\]"
     r"|label glocal_dropped_total "
     r"|\w+ glocal_site_(growth|\w+_lasts)_"
 )
 
-COMMANDS_WITH_SUBCOMMANDS = {"fabric", "pki", "context", "stream", "tenant", "bench", "kv", "object"}
+COMMANDS_WITH_SUBCOMMANDS = {"fabric", "pki", "context", "stream", "tenant", "bench", "kv", "object", "proxy"}
 
 
 def commands_and_flags(mesh, binary, command=()):
@@ -228,6 +233,9 @@ def names_of_fabric(mesh, binary):
         yield from names_of_site(mesh, binary)
     if mesh.has_command(binary, "backup"):
         yield from names_since_backups(mesh, binary)
+    if mesh.has_command(binary, "usage"):
+        for command in COMMANDS_SINCE_LOGINS:
+            yield from fields_of_command(mesh, binary, command)
     for broker in [HUB, EAST]:
         yield from metrics(mesh.http_get(broker, "/metrics"))
     for route in ["/metrics", "/healthz", "/readyz"]:

@@ -140,6 +140,12 @@ def save_interrupted_finish(fabric, binary, sample):
         shutil.copytree(Path(scratch) / HQ, fabric.directory / HQ)
 
 
+def save_bundle_after_theft(fabric, binary, sample):
+    """Saves a bundle that revokes the retired CAs as a whole."""
+    fabric.run(*without_contexts(binary), "fabric", "rekey", "--finish", "--stolen", "--force")
+    shutil.copy(fabric.directory / HQ / "fabric" / "bundle" / "bundle.glocal", sample / "rekey-stolen.glocal")
+
+
 def make_rekey_sample(binary, directory, sample):
     with WithSampleKeys(directory, PORTS) as fabric:
         # The controller's first keys are random, because the rekey must replace each by another one.
@@ -162,3 +168,4 @@ def make_rekey_sample(binary, directory, sample):
         fabric.run(binary, "fabric", "add", "tenant", "beta", "--regions", "hq")
         save(directory, fabric.kinds, sample / "rekey", sample / "rekey-keys.txt", ["*admin*", "streams.*", "no-contexts"])
         save_interrupted_finish(fabric, binary, sample)
+        save_bundle_after_theft(fabric, binary, sample)

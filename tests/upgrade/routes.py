@@ -114,9 +114,31 @@ def routes_of_controller(joined, binary):
         # A refusal of the empty report shows that the route exists.
         if ask(broker, "POST", "/glocal/v1/health", "{}")[0] not in (404, 405):
             yield "route controller POST /glocal/v1/health"
+    if joined.has_command(binary, "usage"):
+        # A refusal of these bare requests shows that the routes exist.
+        for agent, method, path in [(boss, "GET", "usage"), (broker, "GET", "node/usage"), (broker, "POST", "returns")]:
+            if ask(agent, method, f"/glocal/v1/{path}")[0] not in (404, 405):
+                yield f"route controller {method} /glocal/v1/{path}"
     # Its body must be signed, so the refusal shows that the route exists.
     if ask(boss, "POST", "/glocal/v1/tenant", "unsigned")[0] not in (404, 405):
         yield "route controller POST /glocal/v1/tenant"
+
+
+def names_of_files_and_usage(joined, binary):
+    """Yields the fields of a tenant's file with a stream, of its export and import, and of a report with a row."""
+    (joined.directory / "beta.toml").write_text('[[stream]]\nname = "events"\n')
+    joined.succeeds(binary, "stream", "list", "--context", "boss")
+    for title, flags in [("tenant apply", ["--dry-run"]), ("tenant apply", []), ("tenant diff", [])]:
+        yield from fields(joined.json(binary, *title.split(), "beta.toml", *flags, "--context", "boss"), f"json {title} $")
+    yield from fields(joined.json(binary, "export", "exported", "--context", "boss"), "json export $")
+    joined.run(binary, "stream", "delete", "events", "--yes", "--context", "boss")
+    yield from fields(joined.json(binary, "import", "exported", "--context", "boss"), "json import $")
+    joined.run(binary, "pub", "orders.new", "coffee", "--ack", "--context", "press")
+    # A broker writes its counts when it stops.
+    joined.stop(B1)
+    yield from fields(joined.json(binary, "usage", "--here", "--dir", B1), "json usage $")
+    joined.start(binary, B1)
+    joined.await_bridges(binary)
 
 
 def names_of_joined(binary):
@@ -145,11 +167,17 @@ def names_of_joined(binary):
             joined.succeeds(binary, "kv", "create", "config", "--site", "plant", "--mirror", "config@home", "--context", "press")
             joined.await_copies(binary, "plant", "press")
             yield from shown("kv info", "config", "--site", "plant", "--context", "press")
+            if joined.has_command(binary, "usage"):
+                joined.run(binary, "stream", "create", "everywhere", "--at-sites", "--wait", "--context", "press")
+                info = shown("stream info", "everywhere", "--context", "press")
+                yield from (name for name in info if "$.sites" in name)
             yield from shown("fabric away", "20")
             yield from shown("fabric remove site", "acme", "plant", "--yes")
         for broker in [HQ, B1]:
             yield from fields(joined.status(binary, broker), "json status $")
         yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
+        if joined.has_command(binary, "usage"):
+            yield from names_of_files_and_usage(joined, binary)
         if joined.has_command(binary, "enrol"):
             (joined.directory / "meters.csv").write_text("meter-1\n")
             yield from shown("enrol", "acme/plant", "meters.csv", "--out", "meters")

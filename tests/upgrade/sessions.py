@@ -9,6 +9,8 @@ from mqtt_client import Device, Message, await_subscriptions
 DAY_S = 86_400
 # The packet id of the message with QoS 2 that `sender` has not released.
 UNRELEASED_ID = 7
+# A store queues fewer retained values than this at once.
+OWED_VALUES = 300
 
 
 class Sessions:
@@ -51,6 +53,16 @@ class Sessions:
         properties = {"content_type": "text/plain", "user": [("Trace", "7")], "message_expiry": DAY_S}
         publisher.publish(f"{self.store}/typed", "typed", properties=properties)
         publisher.leave()
+
+    def leave_owed_values(self):
+        """The subscriber takes one message at a time and answers none, so most retained values have not reached its queue."""
+        publisher = self.device()
+        for number in range(OWED_VALUES):
+            publisher.publish(f"{self.store}/values/{number}", "kept", retain=True)
+        publisher.leave()
+        latecomer = self.device("latecomer", level=5, properties={"session_expiry": DAY_S, "receive_maximum": 1})
+        latecomer.subscribe(f"{self.store}/values/#", 1).peek()
+        latecomer.leave()
 
     def leave_will(self):
         self.device("watcher").subscribe(f"{self.store}/wills", 1).leave()
