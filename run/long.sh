@@ -46,7 +46,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   sites      every answered publish of a site reaches the home once and in order, in 100 rounds of cuts, kills, full quotas and restores,
              and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
              bounds (run/bench/sites.sh). Sites open, close and are replaced under traffic (run/tests/routine_test.sh), and a new stream
-             reaches 100 of them in time (run/bench/definitions.sh; 20 min in all, needs root)
+             reaches 100 of them in time (run/bench/definitions.sh). The first screen of the status and of the page names each of 100 sites
+             that is cut off or full (run/tests/status_test.sh; 30 min in all, needs root)
   forward    'glocal forward' loses, repeats and reorders nothing in five rounds of cuts and kills, and keeps its other promises
              (run/tests/forward_test.sh). Its rate, delay and memory keep their bounds (run/bench/forward.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
@@ -277,12 +278,13 @@ part_cell() {
 part_sites() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare python node openssl postgres ip namespaces tun jq mosquitto || return 1
+    prepare python node node_20 chromium openssl postgres ip namespaces tun jq mosquitto || return 1
     run/tests/sites_test.sh --rounds 100 || failed=1
     run/tests/sites_test.sh --cell --rounds 26 || failed=1
     run/bench/sites.sh || failed=1
     run/tests/routine_test.sh || failed=1
     run/bench/definitions.sh || failed=1
+    run/tests/status_test.sh || failed=1
     return "$failed"
 }
 

@@ -177,7 +177,7 @@ tests() {
 # 'run/long.sh release' runs each script in full.
 declare -A OPTIONS=(
     [insider_test]=--short [federation_failover_test]=--short
-    [enrolment_test]=--short [on_call_test]=--short
+    [enrolment_test]=--short [on_call_test]=--short [status_test]=--short
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub,revocations' [forward_test]=--short
     [mqtt_model_test]=--short [routine_test]=--short [mqtt_proxy_test]=--short [device_keys_test]=--short [usage_test]=--short
@@ -193,7 +193,7 @@ declare -A NEEDS=(
     [join_test]='python openssl jq ip namespaces' [regional_ca_mtls_test]='openssl jq' [enrolment_test]='openssl curl jq'
     [cell_commands_test]='openssl curl jq postgres' [firewall_test]='jq ip namespaces tinyproxy'
     [page_test]='python node node_20 chromium promtool openssl curl jq faketime postgres'
-    [on_call_test]='python jq'
+    [on_call_test]='python jq' [status_test]='node node_20 chromium jq'
     [security_foundation_test]='openssl jq' [sealed_messages_test]=jq [buckets_test]=python [sealed_tenant_test]='python jq mosquitto'
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
@@ -215,7 +215,7 @@ SECOND_SUITES=(
     cell_commands_test lone_cell_test                     # beside cell_test
     one_way_loss_test                                     # beside federation_failover_test
     released_names_test                                   # beside the module 'samples'
-    {migrate,on_call,page}_test                           # beside the tests of their crates
+    {migrate,on_call,page,status}_test                    # beside the tests of their crates
     # Beside the commands in their guides:
     {buckets,forward,http,recovery,routine,sealed_tenant,services}_test
 )

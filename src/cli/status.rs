@@ -6,28 +6,34 @@ use std::process::ExitCode;
 use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
+use glocal_node::controller::brokers::BrokerState;
 use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
 use serde::de::DeserializeOwned;
 
-use super::output::{self, Out, escape, further_table};
+use super::output::{self, Out, counted, escape, further_table};
 use super::socket::{Broker, DEADLINE, Received};
 use super::usage;
 
 mod brokers;
 mod outlook;
+mod problems;
 mod revoked;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
-  glocal status --state-dir state
+  glocal status
+  glocal status --check || echo 'the fabric needs you'    at the controller
   glocal status --socket state/glocal.sock --tenant acme
-  glocal status --state-dir state --json | jq '.edges[] | {name, state}'
-  glocal status --json | jq '.brokers[] | select(.state != \"ok\")'    at the controller
+  glocal status --json | jq '.problems[] | {level, reason, brokers, text}'
   glocal status --state-dir state --revoked carol@region-a.pem
 
-Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage. With --revoked, 0 also means that
+Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage. With --check, 0 also means that no
+problem is critical, and at the controller that no broker is silent, cut off or awaited. With --revoked, 0 also means that
 the certificate is revoked at this broker.";
+
+/// Number of brokers or edges above which a table leaves out the healthy ones.
+const TABLE_ROWS: usize = 20;
 
 /// Arguments for a report: the broker, the tenant and the format.
 #[derive(Debug, clap::Args)]
@@ -50,6 +56,14 @@ pub(crate) struct StatusArgs {
     #[command(flatten)]
     report: Args,
 
+    /// Exits with 1 if a problem is critical. At the controller, this covers all brokers, also silent ones.
+    #[arg(long, conflicts_with_all = ["tenant", "revoked"])]
+    check: bool,
+
+    /// Lists every problem, and in a large fabric also the healthy brokers and edges.
+    #[arg(long, conflicts_with = "revoked")]
+    all: bool,
+
     /// Only checks that the bundle in force revokes this certificate; the exit code is 1 if it does not.
     #[arg(long, value_name = "FILE", conflicts_with = "tenant")]
     revoked: Option<PathBuf>,
@@ -57,10 +71,19 @@ pub(crate) struct StatusArgs {
 
 /// Runs `glocal status`.
 pub(crate) fn run_status(args: StatusArgs) -> anyhow::Result<ExitCode> {
-    match args.revoked {
-        Some(file) => revoked::check(args.report.broker, &file, args.report.json),
-        None => run(args.report, Request::Status, show),
+    let StatusArgs { report, check, all, revoked } = args;
+    let json = report.json;
+    if let Some(file) = revoked {
+        return revoked::check(report.broker, &file, json);
     }
+    let received: Received<Status> = ask(report, Request::Status)?;
+    let list = problems::List::of(&received.report);
+    let printed = output::print(json, &received.json, |out| show(out, &received.report, &list, all));
+    // The verdict holds also if the reader has closed the pipe.
+    if check {
+        list.check()?;
+    }
+    printed
 }
 
 /// Requests a report about one tenant or about all. Prints it as JSON or with `show`.
@@ -69,12 +92,17 @@ pub(crate) fn run<T: DeserializeOwned>(
     request: fn(Option<String>) -> Request,
     show: impl FnOnce(&mut Out, &T) -> anyhow::Result<()>,
 ) -> anyhow::Result<ExitCode> {
-    let Args { broker, tenant, json } = args;
+    let json = args.json;
+    let received: Received<T> = ask(args, request)?;
+    output::print(json, &received.json, |out| show(out, &received.report))
+}
+
+fn ask<T: DeserializeOwned>(args: Args, request: fn(Option<String>) -> Request) -> anyhow::Result<Received<T>> {
+    let Args { broker, tenant, .. } = args;
     if tenant.as_deref().is_some_and(|t| t.split_whitespace().count() != 1) {
         return Err(usage("--tenant is not a tenant id", "use a single word, such as acme"));
     }
-    let received: Received<T> = broker.ask(&request(tenant), DEADLINE)?;
-    output::print(json, &received.json, |out| show(out, &received.report))
+    broker.ask(&request(tenant), DEADLINE)
 }
 
 /// Returns the cell for the edge that a route begins with.
@@ -97,21 +125,41 @@ pub(crate) fn print_lines(out: &mut Out, lines: impl IntoIterator<Item = String>
     out.lines(lines.into_iter().map(|line| escape(line.as_bytes())))
 }
 
-fn show(out: &mut Out, status: &Status) -> anyhow::Result<()> {
-    print_lines(out, overview(status))?;
-    print_lines(out, troubles(status))?;
-    print_lines(out, status.brokers.iter().flat_map(brokers::lines))?;
+fn show(out: &mut Out, status: &Status, problems: &problems::List, lists_all: bool) -> anyhow::Result<()> {
+    // At the controller, the fabric matters more than this one broker.
+    if let Some(summary) = problems.summary {
+        out.line(&summary.to_string())?;
+        print_lines(out, problems.lines(lists_all))?;
+        out.line("")?;
+        print_lines(out, overview(status))?;
+    } else {
+        print_lines(out, overview(status))?;
+        print_lines(out, problems.lines(lists_all))?;
+    }
     let awaited: Vec<_> = status.bundle.awaited.iter().map(awaited_row).collect();
     further_table(out, &["NEW RULES OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
     out.line("")?;
-    let edges: Vec<_> = status.edges.iter().map(edge_row).collect();
+    let (edges, up) = worst_of(&status.edges, lists_all, |edge| edge.up);
+    let edges: Vec<_> = edges.into_iter().map(edge_row).collect();
     out.table(&["EDGE", "PEER", "STATE", "SINCE s", "RTT ms", "TENANTS", "QUEUED B", "REFUSED", "TRANSPORT"], &edges)?;
+    out.lines(up.map(|count| format!("up, and not listed: {}; --all lists them", counted(count, "edge"))))?;
     out.line("")?;
     let tenants: Vec<_> = status.tenants.iter().flat_map(tenant_rows).collect();
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
     let drops: Vec<_> = status.tenants.iter().flat_map(drop_rows).collect();
     further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON", "REMARK"], &drops)?;
-    further_table(out, brokers::HEADER, &status.brokers.iter().map(brokers::row).collect::<Vec<_>>())
+    let (listed, ok) = worst_of(&status.brokers, lists_all, |of| of.state == BrokerState::Ok);
+    further_table(out, brokers::HEADER, &listed.into_iter().map(brokers::row).collect::<Vec<_>>())?;
+    out.lines(ok.map(|count| format!("ok, and not listed: {}; --all lists them", counted(count, "broker"))))?;
+    print_lines(out, status.brokers.iter().filter(|_| lists_all).flat_map(brokers::lines))
+}
+
+/// Returns the items that a table lists, and the number of the healthy ones that a long table leaves out.
+fn worst_of<T>(items: &[T], lists_all: bool, is_healthy: fn(&T) -> bool) -> (Vec<&T>, Option<usize>) {
+    let is_whole = lists_all || items.len() <= TABLE_ROWS;
+    let listed: Vec<_> = items.iter().filter(|item| is_whole || !is_healthy(item)).collect();
+    let left_out = Some(items.len() - listed.len()).filter(|count| *count > 0);
+    (listed, left_out)
 }
 
 fn overview(status: &Status) -> Vec<String> {
@@ -125,23 +173,12 @@ fn overview(status: &Status) -> Vec<String> {
             "up {uptime_s} s, {sessions} sessions{parked}, {subscriptions} subscriptions, bundle {bundle}{leaving}"
         ),
     ];
-    if let Some(cell) = &status.cell {
-        lines.push(format!("cell: {}", cell.summary));
-        lines.extend(cell.problem.iter().map(|problem| format!("not ready: {problem}")));
-    }
+    lines.extend(status.cell.iter().map(|cell| format!("cell: {}", cell.summary)));
     if let Some(outlook) = &status.outlook {
         lines.extend(outlook::lines(outlook, glocal_node::trust::unix_now()));
     }
     lines.extend(status.backup.as_ref().map(brokers::backup_line));
-    if status.disk_full {
-        lines.push("the disk of the store is full, so streams refuse new messages".to_owned());
-    }
     lines
-}
-
-/// Returns a line for each problem of the broker itself.
-fn troubles(status: &Status) -> Vec<String> {
-    glocal_node::ops::problems::lines(status).into_iter().map(|problem| problem.text).collect()
 }
 
 fn awaited_row(section: &AwaitedSection) -> Vec<String> {

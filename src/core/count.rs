@@ -99,7 +99,7 @@ drops! {
     Damaged = "damaged";
 }
 
-/// Meaning of a drop for the operator. Alerts, the page and `glocal status` follow it.
+/// Loss that a drop causes. [`crate::outcome`] decides if it is a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     /// Nobody misses a message: it comes again, its owner has given it up, or the protocol or a rule excludes it.
@@ -120,6 +120,7 @@ impl Drop {
 
     /// Returns the meaning of a drop in a class.
     pub const fn harm(self, class: Class) -> Harm {
+        let owed = if class.is_reliable() { Harm::Owed } else { Harm::Unpromised };
         match self {
             Self::Early | Self::Repeat | Self::Unsaid | Self::Late => Harm::Nothing,
             Self::Gone | Self::Parked | Self::Revoked | Self::NoTopic => Harm::Nothing,
@@ -130,8 +131,10 @@ impl Drop {
             Self::Rate | Self::TooLarge | Self::NoRoute | Self::Congested | Self::Unasked => Harm::Unpromised,
             // These are faults of frames. The origin of an acknowledged message sends it again, or counts `TargetGone`.
             Self::BadTarget | Self::Malformed | Self::Replayed => Harm::Unpromised,
-            _ if class.is_reliable() => Harm::Owed,
-            _ => Harm::Unpromised,
+            Self::Aged => Harm::Unpromised,
+            Self::LaneFull | Self::Memory | Self::Behind | Self::NoMember | Self::TargetGone | Self::OriginGone => owed,
+            Self::HopLimit | Self::EdgeTenant | Self::ParkedFull | Self::NotQueued | Self::Damaged => owed,
+            Self::NoKey | Self::Unsealed | Self::BadSeal | Self::SealedElsewhere => owed,
         }
     }
 }

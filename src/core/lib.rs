@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
 //! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`call`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`outcome`] | the meaning of each refusal and drop for the operator |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`], [`sender`] | principals, the signed bundle, and rules about names |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
@@ -45,6 +46,7 @@ pub mod listener;
 pub mod mesh;
 pub mod mqtt;
 pub mod name;
+pub mod outcome;
 pub mod policy;
 pub mod queue;
 pub mod quota;

@@ -27,6 +27,7 @@ use crate::name::{
     Class, ClassSet, Destination, Filter, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
     flat_inbox, qualified_rest,
 };
+use crate::outcome::Outcome;
 use crate::site::{Addressed, home_form, is_of_copy};
 use crate::tenant::{Tenant, Tenants};
 use crate::time::Time;
@@ -587,6 +588,9 @@ impl DenyLine<'_> {
     /// Returns the line, unless the tenant has caused too many. The tenant remembers it for the operators' page.
     #[must_use]
     pub fn within_limit(&self, tenant: &Tenant, now: Time) -> Option<String> {
+        if Outcome::of_denial(self.reason) != Outcome::Expected {
+            tenant.note_refused(self.principal, self.reason, false, now);
+        }
         if !tenant.lines().denials.allow(now) {
             return None;
         }

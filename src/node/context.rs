@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
-use glocal_core::keys::TenantKey;
 use glocal_core::quota::places::Places;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::session::advisory::Advisor;
@@ -13,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::audit::Removals;
-use crate::clients::ending::{Ending, EndingCertificates};
+use crate::clients::connections::Connections;
 use crate::clients::parking::Parking;
 use crate::clients::polling::BusyPolls;
 use crate::clients::relapses::Relapses;
@@ -34,9 +33,9 @@ use crate::os::live::Live;
 use crate::page_keys::PageKeys;
 use crate::reloader::Reloader;
 use crate::streams::Streams;
-use crate::streams::dropping::Dropping;
 use crate::trust::{ServerCertificates, Trust};
 use crate::turns::Turns;
+use crate::watch::Watch;
 
 /// Handles of one running node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -97,8 +96,8 @@ pub struct PortHandles {
 pub struct ClientHandles {
     /// MQTT sessions without a connection.
     pub parking: Arc<Parking>,
-    /// Clients that have lately connected with a certificate that ends soon.
-    pub ending: Arc<Ending>,
+    /// Number of connections of each name.
+    pub(crate) connections: Arc<Connections>,
     /// Devices whose connections keep ending.
     pub relapses: Arc<Relapses>,
     /// Busy polling of sessions.
@@ -138,8 +137,8 @@ pub struct ControllerHandles {
 pub struct OpsHandles {
     /// Access to the operators' page.
     pub page_keys: Arc<PageKeys>,
-    /// Queues for other stores that have lately dropped messages.
-    pub dropping: Arc<Dropping>,
+    /// Memory of the earlier looks at the problems.
+    pub(crate) watch: Arc<Watch>,
     /// Deletions and purges of streams, for the log.
     pub removals: Arc<Removals>,
 }
@@ -181,11 +180,6 @@ impl Context {
             // The tenant has left the bundle, and its sessions are closed.
             None => self.control.apply(commands).await,
         }
-    }
-
-    /// Returns the clients whose certificates end soon: those of `one` tenant, or of all.
-    pub(crate) fn ending_certificates(&self, one: Option<TenantKey>) -> Vec<EndingCertificates> {
-        self.clients.ending.reports(&self.shared, one, self.clock.now(), crate::trust::unix_now())
     }
 
     /// Returns the current configuration.

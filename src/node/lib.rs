@@ -13,7 +13,7 @@
 //! | `trust` | certificates, signatures of bundles, and the configuration of TLS |
 //! | `turns`, `control_queue` | fair shares of the processor, and of the control task |
 //! | `edges`, `clients`, `streams`, `reloader`, `controller` | shared state of each of these parts |
-//! | `counters`, `audit`, `page_keys` | counters for metrics, the log of changes, and logins of the web page |
+//! | `counters`, `audit`, `page_keys`, `watch` | counters for metrics, the log of changes, logins of the web page, and the history of problems |
 //! | `context` | [`context::Context`], the handles of all this state, which every task gets |
 //! | `accept`, `effects` | accept loops of all ports; the execution of a client's operations |
 //! | `start` | reading and checking all files, before any port is open |
@@ -52,6 +52,7 @@ mod tasks;
 pub mod trust;
 mod turns;
 pub mod usage;
+mod watch;
 
 pub use node::Node;
 pub use start::{Listening, StartError, prepare};

@@ -24,7 +24,8 @@ use crate::control_queue::{ControlQueue, control_queue};
 use crate::counters::NodeCounters;
 use crate::edges::status::EdgeStatuses;
 use crate::home;
-use crate::ops::{admin, inquiry, outlook};
+use crate::ops::problems::look::keep_looking;
+use crate::ops::{admin, inquiry};
 use crate::os::descriptors::OwnDescriptors;
 use crate::os::live::Live;
 use crate::os::state::StateLock;
@@ -118,7 +119,7 @@ impl Node {
             controller: ControllerHandles::default(),
             ops: OpsHandles {
                 page_keys: Arc::new(PageKeys::new(ports.ops_address())),
-                dropping: Arc::default(),
+                watch: Arc::default(),
                 removals: Arc::default(),
             },
             lame_duck: CancellationToken::new(),
@@ -214,7 +215,7 @@ fn start_maintenance(context: &Context) {
     context.tasks.spawn(log_summary::run(context.clone()));
     context.tasks.spawn(log_summary::write_withheld(context.clone()));
     context.tasks.spawn(incarnation::watch(context.clone()));
-    context.tasks.spawn(outlook::watch(context.clone()));
+    context.tasks.spawn(keep_looking(context.clone()));
 }
 
 /// Runs a task without which the node cannot work. If it panics, the node must end.

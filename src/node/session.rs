@@ -36,7 +36,7 @@ use crate::context::Context;
 use crate::effects::{self, Caller};
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
-use crate::trust::PeerChain;
+use crate::trust::{PeerChain, unix_now};
 use crate::turns;
 
 use alarms::Alarms;
@@ -423,6 +423,7 @@ where
                 let tenant = self.context.shared.tenant(self.machine.principal().tenant().as_str());
                 if let Some(tenant) = tenant {
                     tenant.counters().deny(Access::Write, Deny::Memory);
+                    tenant.note_refused(self.machine.principal(), Deny::Memory, false, now);
                 }
                 return Err(End::Ours(Deny::Memory));
             }
@@ -495,7 +496,12 @@ where
     }
 
     fn retain(&self) -> Result<(), End<M::End>> {
-        standing::check(&self.context, &self.chain, self.machine.principal()).map_err(End::Ours)
+        let principal = self.machine.principal();
+        let standing = standing::check(&self.context, &self.chain, principal);
+        if standing == Err(Deny::CertExpired) {
+            self.context.trust().ending().note_ended(principal, unix_now());
+        }
+        standing.map_err(End::Ours)
     }
 
     fn next_look(&self, now: Time) -> Time {

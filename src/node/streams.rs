@@ -1,11 +1,10 @@
 //! Handle through which other tasks reach this broker's stream store, and the task that serves it.
 
-pub mod dropping;
 mod endings;
 pub(crate) mod growth;
 pub(crate) mod left_streams;
 pub mod missing_streams;
-mod recent;
+pub(crate) mod recent;
 pub(crate) mod shortages;
 
 use std::collections::BTreeMap;
@@ -34,7 +33,6 @@ use self::endings::Endings;
 use self::growth::Growth;
 use self::left_streams::{LeftStreams, is_store_of};
 use self::missing_streams::MissingStreams;
-use self::shortages::Shortages;
 use crate::config::{Config, StreamStore, memory};
 use crate::trust::Trust;
 use crate::trust::database::{DatabaseVerifier, client_identity};
@@ -48,7 +46,6 @@ pub struct Streams {
     pub(crate) left: LeftStreams,
     pub(crate) growth: Mutex<Growth>,
     pub(crate) endings: Endings,
-    pub(crate) shortages: Shortages,
     store_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
@@ -116,7 +113,6 @@ impl Streams {
             left: LeftStreams::default(),
             growth: Mutex::default(),
             endings: Endings::default(),
-            shortages: Shortages::default(),
             store_bytes: memory::store_bytes(config),
             requests,
             commits: Counter::default(),

@@ -9,6 +9,7 @@
 mod chain_cache;
 mod credential;
 pub(crate) mod database;
+pub(crate) mod ending;
 mod link;
 mod peer;
 mod provider;
@@ -21,6 +22,7 @@ mod tenant_leaf;
 #[cfg(test)]
 pub(crate) mod testing;
 pub mod tls;
+mod unproved;
 mod verifier;
 
 use std::sync::Arc;
@@ -50,6 +52,8 @@ pub(crate) use signing::check_private;
 pub use tenant_leaf::{ServerCertificates, load_tenant_leaf};
 
 use chain_cache::ChainCache;
+use ending::Ending;
+use unproved::Unproved;
 
 /// Local options, which can only narrow the bundle.
 #[derive(Clone, Debug, Default)]
@@ -135,6 +139,8 @@ pub struct Trust {
     options: TrustOptions,
     cache: Arc<ChainCache>,
     refusals: Arc<Refusals>,
+    ending: Arc<Ending>,
+    unproved: Arc<Unproved>,
 }
 
 impl Trust {
@@ -165,6 +171,8 @@ impl Trust {
             options,
             cache: Arc::default(),
             refusals: Arc::default(),
+            ending: Arc::default(),
+            unproved: Arc::default(),
         };
         trust.check(now)?;
         Ok(trust)
@@ -327,6 +335,11 @@ impl Trust {
     /// Returns the counters of refused handshakes. All epochs share them.
     pub const fn refusals(&self) -> &Arc<Refusals> {
         &self.refusals
+    }
+
+    /// Returns the clients whose certificates end soon, or have ended. All epochs share them.
+    pub(crate) fn ending(&self) -> &Ending {
+        &self.ending
     }
 
     /// Returns the principal of a new client session. `chain` is the presented chain, leaf first; empty without a certificate.

@@ -59,6 +59,8 @@ mod writers;
 
 use bounds::budget::Budget;
 use bounds::ledger::Ledger;
+pub use bounds::refusals::RefusalReport;
+use bounds::refusals::Refusals;
 pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use bounds::usage::{Lost, Totals};
 use consuming::flow::Flow;
@@ -184,6 +186,7 @@ pub(crate) struct Keeper {
     /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a call.
     sessions: Option<Box<Sessions>>,
     ledger: Ledger,
+    refusals: Refusals,
     /// Accounting of retained messages. It is `None` unless a session store is open.
     writers: Option<Writers>,
     cache: Cache,
@@ -238,6 +241,7 @@ impl Keeper {
             definitions: Definitions::default(),
             sessions: None,
             ledger: Ledger::default(),
+            refusals: Refusals::default(),
             writers: None,
             cache: Cache::default(),
             ids: Ids::default(),
@@ -356,6 +360,7 @@ impl Keeper {
             job.rewind();
         }
         self.cache.cost += operation.cost();
+        self.refusals.begin();
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             _ if operation.mqtt.is_some() => self.serve_session(operation),
             Some(("$JS.API.", request)) => self.serve_request(request, operation),
@@ -367,6 +372,11 @@ impl Keeper {
             _ if self.refuse_unknown_site(operation) => Ok(Progress::Done(())),
             _ => self.publish(operation),
         };
+
+        if let Err(StepError::Refused(error)) = &result {
+            self.note_error(error);
+        }
+        self.note_refused_client(operation);
 
         // An incomplete operation always has a job, because the job marks it as begun.
         match result {

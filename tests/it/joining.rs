@@ -10,6 +10,7 @@ mod machine;
 mod many_devices;
 mod operation;
 mod oversight;
+mod problems;
 mod protocols;
 mod record;
 mod removals;

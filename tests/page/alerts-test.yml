@@ -189,3 +189,18 @@ tests:
             exp_annotations:
               summary: plant/b1 has stopped calling its controller
               description: Run 'glocal status' on its machine. If it is gone for good, remove or revoke it.
+  # A quota is full for five minutes. The warning that follows a refusal wakes nobody.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_problems{instance="hq", kind="disk", level="critical"}', values: "_x4 1x4 stale" }
+      - { series: 'glocal_problems{instance="hq", kind="disk", level="warning"}', values: "_x9 1x14 stale" }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: GlocalCriticalProblem
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: hq, kind: disk, level: critical }
+            exp_annotations:
+              summary: hq has a critical problem (disk)
+              description: "'glocal status' on its machine names the cause and the next step."
+      - { eval_time: 10m, alertname: GlocalCriticalProblem, exp_alerts: [] }
+      - { eval_time: 23m, alertname: GlocalProblem, exp_alerts: [] }

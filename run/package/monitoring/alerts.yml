@@ -14,6 +14,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "Run 'systemctl status glocal' on its machine."
+      # These two follow the list in 'glocal status'. At a controller, it covers all brokers.
+      - alert: GlocalCriticalProblem
+        expr: glocal_problems{level="critical"} > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has a critical problem ({{ $labels.kind }})"
+          description: "'glocal status' on its machine names the cause and the next step."
+      - alert: GlocalProblem
+        # One refusal stays in the list for 15 minutes.
+        expr: glocal_problems{level="warning"} > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a problem ({{ $labels.kind }})"
+          description: "'glocal status' on its machine names the cause and the next step."
       - alert: GlocalMemoryNearlyFull
         expr: (glocal_memory_used_bytes + glocal_memory_reserved_bytes + glocal_memory_aside_bytes) / glocal_memory_max_bytes > 0.9
         for: 5m

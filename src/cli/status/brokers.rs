@@ -6,9 +6,6 @@ use glocal_node::os::last_backup::LastBackup;
 
 use super::outlook::span;
 
-/// Maximum number of lines with the problems of one broker.
-const PROBLEMS_SHOWN: usize = 5;
-
 pub(super) const HEADER: &[&str] = &["BROKER", "STATE", "RELEASE", "LAST CALL", "LAST BACKUP", "PROBLEMS"];
 
 pub(super) fn backup_line(backup: &LastBackup) -> String {
@@ -16,22 +13,10 @@ pub(super) fn backup_line(backup: &LastBackup) -> String {
     format!("last backup: {}", backup.age_s.map_or_else(|| none.to_owned(), ago))
 }
 
-/// Returns the lines about a broker that is silent, or has problems.
-pub(super) fn lines(of: &BrokerStatus) -> Vec<String> {
-    let broker = &of.broker;
-    let mut lines = Vec::new();
-    if of.state == BrokerState::Silent {
-        let since = of.last_call_s.map_or_else(|| "since its start".to_owned(), |s| format!("for {}", span(s)));
-        lines.push(format!("{broker} is silent: it has not called this controller {since}; run 'glocal status' there"));
-    }
+/// Returns a line for each problem that a broker reports. The list of problems quotes only one of the brokers that report alike ones.
+pub(super) fn lines(of: &BrokerStatus) -> impl Iterator<Item = String> {
     let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
-    let shown = of.problems.iter().take(PROBLEMS_SHOWN);
-    let more = of.problem_count() - shown.len() as u64;
-    lines.extend(shown.map(|problem| format!("{broker} {verb}: {}", problem.text)));
-    if more > 0 {
-        lines.push(format!("{broker} {verb} {more} more; run 'glocal status' there"));
-    }
-    lines
+    of.problems.iter().map(move |problem| format!("{} {verb}: {}", of.broker, problem.text))
 }
 
 pub(super) fn row(of: &BrokerStatus) -> Vec<String> {

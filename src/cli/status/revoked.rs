@@ -15,7 +15,8 @@ use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::{RefusedBundle, Revoked, Scope, Status};
 use serde::Serialize;
 
-use super::{print_lines, troubles};
+use super::print_lines;
+use super::problems::List;
 use crate::WithHint;
 use crate::output::{self, escape};
 use crate::socket::{Broker, DEADLINE};
@@ -61,7 +62,7 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
             out,
             [format!("{name}: {verdict} at {}, bundle {}.{}", status.node, bundle.epoch, bundle.version)],
         )?;
-        print_lines(out, troubles(&status))?;
+        print_lines(out, List::of(&status).about_rules())?;
         if bundle.awaited.iter().any(|section| section.tenant == leaf.tenant.as_str()) {
             out.line(&format!("the new rules of {} have not arrived; copy this broker's bundle file", leaf.tenant))?;
         }

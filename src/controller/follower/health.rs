@@ -4,13 +4,13 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{HEALTH_LOOK_MS_MIN, HEALTH_REWORDING_MS_MIN};
+use glocal_core::limits::{HEALTH_LOOK_MS_MIN, HEALTH_RENAMING_MS_MIN, HEALTH_REWORDING_MS_MIN};
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Controller, EnrollError};
 use glocal_node::context::Context;
-use glocal_node::controller::health::Health;
-use glocal_node::ops::problems;
+use glocal_node::controller::health::{Health, Problem, Reason};
+use glocal_node::ops::problems::{self, Report};
 
 const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
 const PAUSE_MAX: Duration = Duration::from_millis(glocal_core::limits::HEALTH_LOOK_MS_MAX);
@@ -19,10 +19,8 @@ const PAUSE_FACTOR: u32 = 50;
 
 /// A report with its circumstances.
 #[derive(Clone)]
-struct Report {
-    health: Health,
-    /// Time of the last backup. Its age changes every second.
-    backup: Option<i64>,
+struct Draft {
+    report: Report,
     /// Incarnation of the controller that gets it.
     receiver: u64,
     made: Time,
@@ -40,42 +38,52 @@ pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, 
 
 /// Sends reports for ever.
 pub(super) async fn keep_reporting(context: &Context) {
-    let mut sent: Option<Report> = None;
+    let mut sent: Option<Draft> = None;
     let mut pause = super::LOOK;
     loop {
         tokio::time::sleep(pause).await;
         let receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
         let began = Instant::now();
-        let looked = if receiver == 0 { None } else { problems::health(context).await };
-        let Some((health, backup)) = looked else {
+        let looked = if receiver == 0 { None } else { problems::report(context).await };
+        let Some(report) = looked else {
             (sent, pause) = (None, super::LOOK);
             context.controller.enrolment.set_warning("health", None);
             continue;
         };
         let usual = (began.elapsed() * PAUSE_FACTOR).clamp(LOOK, PAUSE_MAX);
-        let report = Report { health, backup, receiver, made: context.clock.now() };
-        if sent.as_ref().is_some_and(|sent| !report.is_news_after(sent)) {
+        let draft = Draft { report, receiver, made: context.clock.now() };
+        if sent.as_ref().is_some_and(|sent| !draft.is_news_after(sent)) {
             pause = usual;
             continue;
         }
-        let failure = send(context, &report.health).await.err();
+        let failure = send(context, &draft.report.health).await.err();
         // A report without an answer may have arrived, so the next one is sent in any case.
-        (sent, pause) = if failure.is_none() { (Some(report), usual) } else { (None, (pause * 2).min(PAUSE_MAX)) };
+        (sent, pause) = if failure.is_none() { (Some(draft), usual) } else { (None, (pause * 2).min(PAUSE_MAX)) };
         let warning = failure.map(|error| format!("the controller misses the reports of this broker: {error}"));
         context.controller.enrolment.set_warning("health", warning);
     }
 }
 
-impl Report {
+impl Draft {
     fn is_news_after(&self, sent: &Self) -> bool {
-        let kinds = |of: &Self| of.health.problems.iter().map(|one| (one.kind, one.critical)).collect::<Vec<_>>();
-        let has_other_words =
-            self.health.problems != sent.health.problems || self.health.omitted != sent.health.omitted;
+        let (new, old) = (&self.report, &sent.report);
+        let has_waited = |millis| self.made >= sent.made.plus_millis(millis);
+        let has_other_words = new.health.problems != old.health.problems || new.health.omitted != old.health.omitted;
         self.receiver != sent.receiver
-            || self.backup != sent.backup
-            || kinds(self) != kinds(sent)
-            || (has_other_words && self.made >= sent.made.plus_millis(HEALTH_REWORDING_MS_MIN))
+            || new.backup != old.backup
+            || subjects(&new.health) != subjects(&old.health)
+            || (!new.names.is_subset(&old.names) && has_waited(HEALTH_RENAMING_MS_MIN))
+            || (has_other_words && has_waited(HEALTH_REWORDING_MS_MIN))
     }
+}
+
+/// Returns the problems of a report without their words and their order.
+fn subjects(health: &Health) -> Vec<(bool, Reason, Option<&str>)> {
+    let each =
+        health.problems.iter().map(|Problem { critical, reason, tenant, .. }| (*critical, *reason, tenant.as_deref()));
+    let mut subjects = Vec::from_iter(each);
+    subjects.sort_unstable();
+    subjects
 }
 
 async fn send(context: &Context, health: &Health) -> Result<(), EnrollError> {
@@ -85,23 +93,37 @@ async fn send(context: &Context, health: &Health) -> Result<(), EnrollError> {
 
 #[cfg(test)]
 mod tests {
-    use glocal_node::controller::health::{Kind, Problem};
-
     use super::*;
+
+    fn draft(reason: Reason, text: &str, millis: u64) -> Draft {
+        let problem = Problem { kind: reason.kind(), critical: false, text: text.to_owned(), reason, tenant: None };
+        let health = Health { problems: vec![problem], backup_age_s: Some(millis / 1000), ..Health::default() };
+        Draft { report: Report { health, ..Report::default() }, receiver: 1, made: Time::from_millis(millis) }
+    }
 
     #[test]
     fn a_growing_age_is_no_news_and_other_words_wait() {
-        let report = |kind, text: &str, millis| {
-            let problems = vec![Problem { kind, critical: false, text: text.to_owned() }];
-            let health = Health { problems, backup_age_s: Some(millis / 1000), ..Health::default() };
-            Report { health, backup: Some(0), receiver: 1, made: Time::from_millis(millis) }
+        let sent = draft(Reason::QueueDrops, "1 dropped", 0);
+        assert!(!draft(Reason::QueueDrops, "1 dropped", 9 * HEALTH_REWORDING_MS_MIN).is_news_after(&sent));
+        assert!(!draft(Reason::QueueDrops, "2 dropped", HEALTH_REWORDING_MS_MIN - 1).is_news_after(&sent));
+        assert!(draft(Reason::QueueDrops, "2 dropped", HEALTH_REWORDING_MS_MIN).is_news_after(&sent));
+        assert!(draft(Reason::DiskLow, "1 dropped", 1).is_news_after(&sent));
+        assert!(Draft { receiver: 2, ..sent.clone() }.is_news_after(&sent));
+        let with_backup = Report { backup: Some(1), ..sent.report.clone() };
+        assert!(Draft { report: with_backup, ..sent.clone() }.is_news_after(&sent));
+    }
+
+    #[test]
+    fn another_tenant_is_news_at_once_and_another_client_after_a_minute() {
+        let sent = draft(Reason::QuotaFull, "full", 0);
+        let mut of_beta = draft(Reason::QuotaFull, "full", 1);
+        of_beta.report.health.problems[0].tenant = Some("beta".to_owned());
+        assert!(of_beta.is_news_after(&sent));
+        let with_client = |millis| {
+            let mut draft = draft(Reason::QuotaFull, "full", millis);
+            draft.report.names.insert("acme plant/press".to_owned());
+            draft.is_news_after(&sent)
         };
-        let sent = report(Kind::Queue, "1 dropped", 0);
-        assert!(!report(Kind::Queue, "1 dropped", 9 * HEALTH_REWORDING_MS_MIN).is_news_after(&sent));
-        assert!(!report(Kind::Queue, "2 dropped", HEALTH_REWORDING_MS_MIN - 1).is_news_after(&sent));
-        assert!(report(Kind::Queue, "2 dropped", HEALTH_REWORDING_MS_MIN).is_news_after(&sent));
-        assert!(report(Kind::Disk, "1 dropped", 1).is_news_after(&sent));
-        assert!(Report { receiver: 2, ..sent.clone() }.is_news_after(&sent));
-        assert!(Report { backup: Some(1), ..sent.clone() }.is_news_after(&sent));
+        assert_eq!([HEALTH_RENAMING_MS_MIN - 1, HEALTH_RENAMING_MS_MIN].map(with_client), [false, true]);
     }
 }

@@ -260,6 +260,12 @@ impl Principal {
         Self { not_after: other.not_after, ..self.clone() } == *other
     }
 
+    /// Returns `<region>/<agent>`, or the `uid` of a certificate that lacks one of them.
+    #[must_use]
+    pub fn short_name(&self) -> String {
+        self.named().map_or_else(|| self.uid(), |(region, agent)| format!("{region}/{agent}"))
+    }
+
     /// Returns the `uid` of log lines: the first 16 hex digits of the leaf's fingerprint, or `-` without one.
     pub fn uid(&self) -> String {
         self.fingerprint.map_or_else(|| "-".to_owned(), |f| f.uid())

@@ -1,6 +1,26 @@
-//! Limits of the health reports that brokers send to their *controller* (the broker that manages the fabric), and of the audit log
-//! of changes.
+//! Limits of a broker's list of problems, of the health reports that brokers send to their *controller* (the broker that manages the
+//! fabric), and of the audit log of changes.
 
+/// Time for which a refusal or a drop stays in the list of problems, in milliseconds: enough to get from the alarm to the desk.
+pub const PROBLEM_RECENT_MS: u64 = 15 * 60 * 1000;
+/// Time after a failure for which its cause counts as lasting, unless a state tells, in milliseconds. Most clients try again sooner.
+pub const PROBLEM_LASTING_MS: u64 = 60_000;
+/// Time that a new edge has to come up before that is a problem, in milliseconds. It covers a second attempt to dial.
+pub const PROBLEM_CONNECTING_MS: u64 = 10_000;
+/// Longest time between two looks of a broker at its problems, in milliseconds. A look dates the refusals since the last one.
+pub const PROBLEM_LOOK_MS_MAX: u64 = 30_000;
+/// Maximum number of problems in a broker's status. It counts the others.
+pub const STATUS_PROBLEMS_MAX: usize = 1_000;
+/// Maximum number of clients that one problem lists. It counts the others.
+pub const PROBLEM_CLIENTS_MAX: usize = 100;
+/// Size of the names in the text of one problem, in bytes. It leaves room for the next step in a report.
+pub const PROBLEM_NAMES_BYTES_MAX: usize = 200;
+/// Maximum number of clients of one tenant that a broker remembers for one cause of refusals.
+pub const REFUSED_CLIENTS_MAX: usize = 1_024;
+/// Free part of a quota below which it counts as full, in bytes: the size of a large reading. In a small quota, it is one percent.
+pub const QUOTA_FULL_BYTES: u64 = 4_096;
+/// Maximum number of expired certificates whose keys a broker waits to see proved.
+pub const UNPROVED_CERTIFICATES_MAX: usize = 1_024;
 /// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
 pub const HEALTH_PROBLEMS_MAX: usize = 16;
 /// Longest text of a problem in a report, in bytes: a cause and its next step.
@@ -13,6 +33,8 @@ pub const HEALTH_LOOK_MS_MIN: u64 = 5_000;
 pub const HEALTH_LOOK_MS_MAX: u64 = 60_000;
 /// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep growing.
 pub const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
+/// The same for a report that names other clients, in milliseconds. The controller must know of a refused client within two minutes.
+pub const HEALTH_RENAMING_MS_MIN: u64 = 60_000;
 /// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no answer, and
 /// the pause after it.
 pub const BROKER_SILENT_SECONDS: u64 = super::FETCH_WAIT_SECONDS + 70;

@@ -20,12 +20,12 @@ pub const PAGE_SAMPLE_MS_MIN: u64 = 2000;
 pub const PAGE_SAMPLE_ITEMS: usize = 25_000;
 /// Factor by which samples are rarer while no page is open. They let a new page show the past.
 pub const PAGE_CLOSED_FACTOR: u64 = 5;
-/// Time for which the page shows samples, drops and refusals, in milliseconds: enough to get from the alarm to the desk.
+/// Time for which the page shows samples, in milliseconds: enough to get from the alarm to the desk.
 pub const PAGE_HISTORY_MS: u64 = 15 * 60 * 1000;
 /// Number of the largest tenants, sessions and queues whose values each sample keeps for the charts.
 pub const PAGE_LEADERS_MAX: usize = 10;
-/// Number of problems of one kind that the page lists. It counts the others.
-pub const PAGE_PROBLEMS_MAX: usize = 5;
+/// Number of problems that the page lists, and of notes. It counts the others.
+pub const PAGE_PROBLEMS_MAX: usize = 40;
 
 /// Time without a finished message after which a queue with a backlog is stuck, in milliseconds. A longer lease extends it.
 pub const QUEUE_STUCK_MS: u64 = 60_000;

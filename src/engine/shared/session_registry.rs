@@ -194,6 +194,15 @@ impl SessionRegistry {
         wanted.map(|handle| Arc::clone(handle.principal())).collect()
     }
 
+    /// Returns the principals of a tenant's sessions that have lost messages for lack of room.
+    #[must_use]
+    pub fn losing(&self, tenant: TenantKey) -> Vec<Arc<Principal>> {
+        let Some(members) = self.members(tenant) else { return Vec::new() };
+        let members = members.lock();
+        let losing = members.open.values().map(|entry| &entry.handle).filter(|handle| handle.lost.value() > 0);
+        losing.map(|handle| Arc::clone(handle.principal())).collect()
+    }
+
     /// Returns `one` tenant, or all that have sessions.
     #[must_use]
     pub fn tenants(&self, one: Option<TenantKey>) -> Vec<TenantKey> {

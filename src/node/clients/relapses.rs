@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{RELAPSE_MS_MAX, RELAPSES_MIN, RELAPSING_CLIENTS_MAX};
 use glocal_core::name::TenantId;
+use glocal_core::outcome::ClientNames;
 use glocal_core::text::printable;
 use glocal_core::time::Time;
 use glocal_engine::session::mqtt::MqttEnd;
 use parking_lot::Mutex;
 
-/// Number of clients of a tenant that a report names.
+/// Number of clients of a tenant whose causes a report has.
 const NAMED: usize = 3;
 /// Length of a cause in characters. It may have a client's topic.
 const CAUSE_CHARS: usize = 300;
@@ -42,8 +43,7 @@ impl Relapses {
     pub(crate) fn note(&self, principal: &Principal, end: &MqttEnd, began: Time, now: Time) {
         let is_usual = *end == MqttEnd::TakenOver && now >= began.plus_millis(RIVALRY_MS);
         let Some(remedy) = end.remedy().filter(|_| !is_usual) else { return };
-        let name = principal.named().map_or_else(|| principal.uid(), |(region, agent)| format!("{region}/{agent}"));
-        self.count(principal.tenant(), name, remedy, || end.to_string(), now);
+        self.count(principal.tenant(), principal.short_name(), remedy, || end.to_string(), now);
     }
 
     fn count(&self, tenant: &TenantId, name: String, remedy: &'static str, cause: impl Fn() -> String, now: Time) {
@@ -63,18 +63,23 @@ impl Relapses {
         }
     }
 
-    /// Returns a line for each of the first clients of `one` tenant, or of every tenant.
-    pub(crate) fn lines(&self, one: Option<&TenantId>, now: Time) -> Vec<String> {
+    /// Returns a line for each of the first clients of `one` tenant, or of every tenant, and one that names the others. Each line comes
+    /// with its tenant and its clients.
+    pub(crate) fn lines(&self, one: Option<&TenantId>, now: Time) -> Vec<(TenantId, ClientNames, String)> {
         let mut tenants = self.0.lock();
         tenants.retain(|_, clients| clients.values().any(|known| known.is_recent(now)));
         let mut lines = Vec::new();
         for (tenant, clients) in tenants.iter().filter(|(tenant, _)| one.is_none_or(|one| one == *tenant)) {
             let mut shown = clients.iter().filter(|(_, known)| known.count >= RELAPSES_MIN && known.is_recent(now));
             for (name, Relapse { cause, remedy, .. }) in shown.by_ref().take(NAMED) {
-                lines.push(format!("{tenant}/{name} loses its connection again and again: {cause}; {remedy}"));
+                let line = format!("{tenant}/{name} loses its connection again and again: {cause}; {remedy}");
+                lines.push((tenant.clone(), ClientNames::from_iter([name.clone()]), line));
             }
-            if shown.next().is_some() {
-                lines.push(format!("further clients of {tenant} lose their connections; the log names them"));
+            let others: ClientNames = shown.map(|(name, _)| name.clone()).collect();
+            if !others.is_empty() {
+                let line =
+                    format!("further clients of {tenant} lose their connections: {others}; the log has the causes");
+                lines.push((tenant.clone(), others, line));
             }
         }
         lines
@@ -92,7 +97,9 @@ mod tests {
         let fail_at = |millis| {
             relapses.count(&acme, "hq/a".to_owned(), "fix it", || "bad\n".to_owned(), Time::from_millis(millis));
         };
-        let shown = |one, millis| relapses.lines(one, Time::from_millis(millis));
+        let shown = |one, millis| {
+            Vec::from_iter(relapses.lines(one, Time::from_millis(millis)).into_iter().map(|(.., line)| line))
+        };
         for millis in [0, 1, RELAPSE_MS_MAX + 1, RELAPSE_MS_MAX + 2] {
             fail_at(millis);
             assert!(shown(None, millis).is_empty());

@@ -26,6 +26,10 @@ struct Known {
     called: Option<Time>,
     /// Last time at which the mesh reached it, if it rests between its calls because it has a metered edge.
     reached: Option<Time>,
+    /// True if its last call has promised reports.
+    sends_reports: bool,
+    /// True if the plan has a path to it, but none works.
+    is_lost: bool,
     /// Its last report, with the time of arrival.
     health: Option<(Time, Health)>,
 }
@@ -40,9 +44,11 @@ pub enum BrokerState {
     Problems,
     /// It has stopped calling.
     Silent,
-    /// It calls, but has sent no report. Release 0.6.0 sends none.
+    /// The mesh does not reach it, and it is not silent yet.
+    CutOff,
+    /// It calls, but sends no reports, as release 0.6.0 does.
     NoReport,
-    /// It has called before the controller's start, and still has time to call again.
+    /// Its first report since the controller's start is still to come.
     Awaited,
     /// It has not run yet, or has copied files and does not call.
     NeverCalled,
@@ -91,6 +97,7 @@ impl Brokers {
         let known = all.entry(node.clone()).or_insert(Known::NEW);
         known.called = Some(now);
         known.reached = None;
+        known.sends_reports = sends_reports;
         known.health.take_if(|_| !sends_reports);
     }
 
@@ -111,6 +118,13 @@ impl Brokers {
         }
     }
 
+    /// Notes the brokers to which the plan has a path, but none that works.
+    pub(crate) fn note_lost(&self, is_lost: impl Fn(&str) -> bool) {
+        for (node, known) in self.0.lock().iter_mut() {
+            known.is_lost = is_lost(&node.to_string());
+        }
+    }
+
     /// Notes the report of a broker that the bundle admits.
     pub fn note_health(&self, node: NodeId, health: Health, now: Time) {
         let health = Some((now, health.bounded()));
@@ -124,7 +138,14 @@ impl Brokers {
 }
 
 impl Known {
-    const NEW: Self = Self { planned: BrokerState::Awaited, called: None, reached: None, health: None };
+    const NEW: Self = Self {
+        planned: BrokerState::Awaited,
+        called: None,
+        reached: None,
+        sends_reports: false,
+        is_lost: false,
+        health: None,
+    };
 
     fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
         let since = |time: Time| now.micros_since(time) / 1_000_000;
@@ -134,8 +155,10 @@ impl Known {
         let health = self.health.as_ref().map(|(_, health)| health);
         let state = match health {
             _ if is_expected && is_late => BrokerState::Silent,
+            _ if self.is_lost && self.called.is_some() => BrokerState::CutOff,
             Some(health) if health.problems.is_empty() => BrokerState::Ok,
             Some(_) => BrokerState::Problems,
+            None if self.sends_reports => BrokerState::Awaited,
             None if self.called.is_some() => BrokerState::NoReport,
             None => self.planned,
         };
@@ -160,6 +183,7 @@ impl BrokerState {
             Self::Ok => "ok",
             Self::Problems => "problems",
             Self::Silent => "silent",
+            Self::CutOff => "cut-off",
             Self::NoReport => "no-report",
             Self::Awaited => "awaited",
             Self::NeverCalled => "never-called",
@@ -206,6 +230,9 @@ mod tests {
         assert_eq!(states(BROKER_SILENT_SECONDS), ["silent", "never-called", "no-report", "ok"]);
         assert_eq!(states(BROKER_SILENT_SECONDS + 50), ["silent", "never-called", "silent", "silent"]);
         assert_eq!(brokers.list(at(60))[3].backup_age_s, Some(17));
+        brokers.note_lost(|_| true);
+        assert_eq!(states(60), ["awaited", "never-called", "cut-off", "cut-off"]);
+        brokers.note_lost(|_| false);
 
         follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::Revoked, BrokerState::Awaited]);
         brokers.note_call(&nodes[3], false, at(999));

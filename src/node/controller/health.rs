@@ -4,11 +4,14 @@
 //! The sender may be hostile. So only the texts of problems are free-form, [`Health::bounded`] makes them short and printable, and
 //! nothing but their display depends on them.
 
-use std::collections::BTreeMap;
+mod reason;
 
 use glocal_core::limits::{HEALTH_PROBLEMS_MAX, HEALTH_TEXT_BYTES_MAX};
+use glocal_core::name::TenantId;
 use glocal_core::text::printable;
 use serde::{Deserialize, Serialize};
+
+pub use self::reason::Reason;
 
 /// A broker's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +36,12 @@ pub struct Problem {
     pub critical: bool,
     /// Its cause, and often the next step.
     pub text: String,
+    /// Its reason.
+    #[serde(default)]
+    pub reason: Reason,
+    /// The tenant that it is about.
+    #[serde(default)]
+    pub tenant: Option<String>,
 }
 
 /// Subject of a [`Problem`].
@@ -61,10 +70,16 @@ pub enum Kind {
     Duplicate,
     /// An edge that is down.
     Edge,
-    /// Certificates or topics of clients.
+    /// Certificates, topics or limits of clients.
     Clients,
-    /// A refusal of the operating system.
+    /// The operating system, or the broker's memory.
     System,
+    /// Another broker.
+    Broker,
+    /// A consumer of a stream.
+    Consumer,
+    /// Dropped or refused messages.
+    Messages,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -88,30 +103,27 @@ impl Kind {
             Self::Edge => "edge",
             Self::Clients => "clients",
             Self::System => "system",
+            Self::Broker => "broker",
+            Self::Consumer => "consumer",
+            Self::Messages => "messages",
             Self::Other => "other",
         }
     }
 }
 
 impl Health {
-    /// Returns the report within its limits, with texts that are one printable line each. The kinds take turns, so that one cause
-    /// with many victims hides no other.
+    /// Returns the report within its limits, with texts that are one printable line each. Apart from the critical problems, which come
+    /// first, the sender's order decides which ones are left out.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.problems.sort_by_key(|problem| !problem.critical);
-        let mut counts = BTreeMap::<Kind, usize>::new();
-        let mut ranked = Vec::new();
-        for problem in self.problems {
-            let count = counts.entry(problem.kind).or_default();
-            *count += 1;
-            ranked.push((*count, problem));
+        let cut = u32::try_from(self.problems.len().saturating_sub(HEALTH_PROBLEMS_MAX)).unwrap_or(u32::MAX);
+        self.problems.truncate(HEALTH_PROBLEMS_MAX);
+        for problem in &mut self.problems {
+            problem.text = shortened(&problem.text);
+            problem.tenant.take_if(|tenant| TenantId::parse(tenant).is_err());
         }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        let cut = u32::try_from(ranked.len().saturating_sub(HEALTH_PROBLEMS_MAX)).unwrap_or(u32::MAX);
-        let kept = ranked.into_iter().take(HEALTH_PROBLEMS_MAX);
-        let mut problems: Vec<_> = kept.map(|(_, one)| Problem { text: shortened(&one.text), ..one }).collect();
-        problems.sort_by_key(|problem| (!problem.critical, problem.kind));
-        Self { problems, omitted: self.omitted.saturating_add(cut), ..self }
+        Self { omitted: self.omitted.saturating_add(cut), ..self }
     }
 }
 
@@ -127,19 +139,24 @@ fn shortened(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use glocal_core::limits::HEALTH_BYTES_MAX;
+    use glocal_core::limits::{HEALTH_BYTES_MAX, LABEL_BYTES_MAX};
     use glocal_core::text::is_unprintable;
 
     use super::*;
 
     #[test]
-    fn a_report_is_short_and_printable_and_keeps_each_kind() {
-        for part in ["\"", "é", "\x1b[2J\n\u{202e}"] {
-            let mut problems = vec![Problem { kind: Kind::Store, critical: true, text: part.repeat(999) }; 100];
-            problems.push(Problem { kind: Kind::Edge, critical: false, text: "down".to_owned() });
+    fn a_report_is_short_and_printable_and_keeps_the_critical_problems() {
+        for (part, tenant) in
+            [("\"", "t".repeat(LABEL_BYTES_MAX)), ("é", String::new()), ("\x1b[2J\n\u{202e}", "\x1b".into())]
+        {
+            let (reason, tenant) = (Reason::ConnectionsRefused, Some(tenant));
+            let warning = Problem { kind: Kind::Certificate, critical: false, text: part.repeat(999), reason, tenant };
+            let mut problems = vec![warning.clone(); 100];
+            problems.push(Problem { kind: Kind::Edge, critical: true, ..warning });
             let health = Health { problems, ..Health::default() }.bounded();
             assert_eq!((health.problems.len(), health.omitted), (HEALTH_PROBLEMS_MAX, 85));
-            assert_eq!(health.problems.last().unwrap().kind, Kind::Edge);
+            assert_eq!(health.problems[0].kind, Kind::Edge);
+            assert_eq!(health.problems[0].tenant.is_some(), part == "\"");
             assert!(!health.problems[0].text.contains(is_unprintable));
             assert!(serde_json::to_vec(&health).unwrap().len() <= HEALTH_BYTES_MAX);
             assert_eq!(health.clone().bounded(), health, "the controller changes no honest report");

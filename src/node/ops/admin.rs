@@ -83,7 +83,10 @@ async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
 /// Returns the JSON of the answer to a request that is not about streams.
 async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<String, Refusal> {
     Ok(match request? {
-        Request::Status(tenant) => encode(&reports::status(context, &permit(context, tenant.as_deref())?).await),
+        Request::Status(tenant) => {
+            let status = reports::status(context, &permit(context, tenant.as_deref())?).await;
+            encode(&status.ok_or_else(|| "the broker stops".to_owned())?)
+        }
         Request::Edges(tenant) => encode(&reports::edges(context, &permit(context, tenant.as_deref())?).await),
         Request::Routes(tenant) => encode(&reports::routes(context, &permit(context, tenant.as_deref())?).await),
         Request::Page => encode(&page::invite(context, &permit(context, None)?)?),
@@ -101,7 +104,7 @@ async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<
     })
 }
 
-pub(super) fn permit<'t>(context: &Context, tenant: Option<&'t str>) -> Result<Permit<Administer<'t>>, String> {
+fn permit<'t>(context: &Context, tenant: Option<&'t str>) -> Result<Permit<Administer<'t>>, String> {
     let operator = Arc::new(Principal::operator(context.config().tenant_id.clone()));
     let asked = context.shared.policy().authorize(&operator, Administer { tenant });
     asked.map_err(|reason| match (reason, tenant) {

@@ -24,7 +24,7 @@ use crate::accept::accepted;
 use crate::context::Context;
 use crate::net::dated;
 use crate::net::handshakes::Handshakes;
-use crate::ops::outlook::outlook;
+use crate::ops::problems::look::{Patience, look};
 use crate::ops::{metrics, page};
 use crate::reload::awaited;
 use crate::trust::unix_now;
@@ -77,12 +77,11 @@ async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Res
     let is_open = accepted.any(|types| types.contains("application/openmetrics-text"));
     let content_type = if is_open { OPENMETRICS } else { PROMETHEUS };
     let permit = RENDERING.acquire().await;
-    let streams = &context.streams;
-    let (figures, survey, refusals, outlook) =
-        tokio::join!(streams.figures(), streams.survey(), streams.refusals(), outlook(&context, None));
+    let (figures, look) = tokio::join!(context.streams.figures(), look(&context, None, Patience::Long));
+    let Some(look) = look else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
     // The job holds the permit, because it continues if the client disconnects.
     let render = move || {
-        let page = metrics::render(&context, figures, survey.unwrap_or_default(), outlook, refusals.len());
+        let page = metrics::render(&context, figures, look);
         (page.map(|page| if is_open { page } else { metrics::for_prometheus(&page) }), permit)
     };
     match tokio::task::spawn_blocking(render).await {

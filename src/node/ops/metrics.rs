@@ -20,8 +20,11 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::context::Context;
+use crate::controller::health::Reason;
 use crate::edges::attach::AttachRefusal;
 use crate::edges::status::{EdgeStatus, Failure};
+use crate::ops::problems::look::Look;
+use crate::ops::protocol::problems::Problem;
 use crate::ops::protocol::status::{EndingCertificates, Outlook};
 use crate::ops::telemetry;
 use crate::reload::awaited;
@@ -36,20 +39,19 @@ mod sites;
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(
-    context: &Context,
-    streams: Figures,
-    survey: Survey,
-    outlook: Option<Outlook>,
-    refusals: usize,
-) -> Result<String, fmt::Error> {
+pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<String, fmt::Error> {
+    let Look { facts, findings, .. } = look;
+    let refusals = facts.remarks.iter().filter(|remark| remark.reason == Reason::StreamsRefused).count();
     let mut registry = Registry::with_prefix("glocal");
     registry.register_collector(Box::new(NodeCollector {
         context: context.clone(),
         streams,
-        survey,
-        outlook,
+        // A store that does not answer has no figures.
+        survey: if facts.store.silent_ms.is_none() { facts.store.survey } else { Arc::default() },
+        outlook: facts.store.outlook,
         refusals,
+        ending: facts.clients.ending,
+        problems: findings.problems,
     }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
@@ -76,9 +78,11 @@ pub(crate) fn for_prometheus(page: &str) -> String {
 struct NodeCollector {
     context: Context,
     streams: Figures,
-    survey: Survey,
+    survey: Arc<Survey>,
     outlook: Option<Outlook>,
     refusals: usize,
+    ending: Vec<EndingCertificates>,
+    problems: Vec<Problem>,
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -114,6 +118,7 @@ impl Collector for NodeCollector {
         self.copies(&mut encoder)?;
         self.sites(&mut encoder)?;
         self.mqtt(&mut encoder)?;
+        self.problems(&mut encoder)?;
         self.brokers(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)
@@ -291,7 +296,7 @@ impl NodeCollector {
 
     /// Adds the clients whose certificates end soon. Everybody who reaches the listener can read this, so no label names a client.
     fn ending_certificates(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let reports = self.context.ending_certificates(None);
+        let reports = &self.ending;
         let each = |read: fn(&EndingCertificates) -> usize| -> Samples {
             reports.iter().map(|report| (vec![("tenant", report.tenant.clone())], read(report) as u64)).collect()
         };

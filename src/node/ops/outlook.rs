@@ -14,10 +14,6 @@ use crate::ops::protocol::status::{Outlook, SiteOutlook};
 use crate::streams::SiteBytes;
 use crate::streams::growth::{Growth, Rate, lasts_s};
 
-/// Remaining time from which a quota or a disk is a problem, in seconds.
-pub(super) const SOON_S: u64 = 24 * 60 * 60;
-/// Time between two measurements while nobody asks.
-const INTERVAL: Duration = Duration::from_secs(30);
 /// Time for which a report waits for a busy store. It is well below the deadline of the request.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,19 +23,6 @@ struct Sizes {
     /// `None` if the task of the home has not answered.
     sites: Option<SiteBytes>,
     disk: Option<DiskUse>,
-}
-
-/// Measures the open sites until the node ends, so that the first report has a growth.
-pub(crate) async fn watch(context: Context) {
-    let watching = async {
-        loop {
-            if context.streams.site_bytes().await.is_some_and(|sites| !sites.is_empty()) {
-                outlook(&context, None).await;
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
-    context.stop.run_until_cancelled(watching).await;
 }
 
 /// Returns the outlook for one tenant or for all, or `None` if this broker is no site of them.

@@ -10,14 +10,12 @@
 //! Keys and secrets travel in `Authorization`, and not in a cookie: browsers send a cookie to all ports of a host, and add it to the
 //! requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin and one tab.
 
-mod attention;
 mod brokers;
 mod chart;
 mod devices;
 mod edges;
 mod files;
 mod guard;
-mod incidents;
 mod queues;
 mod sampler;
 mod sessions;

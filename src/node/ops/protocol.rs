@@ -9,6 +9,7 @@
 
 pub mod backup;
 pub mod edges;
+pub mod problems;
 mod request;
 pub mod routes;
 pub mod status;

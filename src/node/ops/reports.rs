@@ -3,7 +3,6 @@
 
 mod edges;
 mod routes;
-mod sites;
 mod status;
 
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use glocal_engine::bridge::handshake::mode;
 
 pub(super) use self::edges::edges;
 pub(super) use self::routes::routes;
-pub(super) use self::status::{cell, status};
+pub(super) use self::status::status;
 use crate::context::Context;
 use crate::edges::status::EdgeStatus;
 use crate::ops::protocol::edges::Bridge;

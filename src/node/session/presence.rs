@@ -11,6 +11,7 @@ use glocal_core::quota::memory::{Aside, NameClaim, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
+use crate::clients::connections::Name;
 use crate::context::Context;
 use crate::trust::unix_now;
 use crate::turns;
@@ -19,6 +20,7 @@ use crate::turns;
 pub(super) struct Presence {
     context: Context,
     pub(super) tenant: Arc<Tenant>,
+    name: Name,
     _memory: Reserved,
     _claim: NameClaim,
     _buffers: Aside,
@@ -29,29 +31,34 @@ impl Presence {
     /// or too little memory, if the client's name holds too much of it, or if the last places of the node are reserved for other tenants.
     pub(super) fn new(context: &Context, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
-        let refused = |reason| {
+        let name = (tenant.key(), principal.name_hash());
+        let refused = |reason, is_own_limit: bool| {
+            let is_within_share = !is_own_limit && !context.clients.connections.has(name);
             tenant.counters().deny(Access::Read, reason);
+            tenant.note_refused(principal, reason, is_within_share, context.clock.now());
             reason
         };
-        tenant.seal().check_read().map_err(refused)?;
-        let claim =
-            NameClaim::new(tenant.memory(), principal.name_hash(), bytes).ok_or_else(|| refused(Deny::Memory))?;
+        tenant.seal().check_read().inspect_err(|reason| tenant.counters().deny(Access::Read, *reason))?;
+        let claim = NameClaim::new(tenant.memory(), principal.name_hash(), bytes);
+        let claim = claim.ok_or_else(|| refused(Deny::Memory, true))?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         if !memory.resize(bytes) {
-            return Err(refused(Deny::Memory));
+            return Err(refused(Deny::Memory, false));
         }
         if !tenant.enter(context.places(), context.counters.sessions.value(), &context.shared.tenants()) {
-            return Err(refused(Deny::Limit));
+            let is_at_sessions_max = (1..=tenant.session_count()).contains(&tenant.section().sessions_max);
+            return Err(refused(Deny::Limit, is_at_sessions_max));
         }
+        context.clients.connections.enter(name);
         context.counters.sessions.add();
         let buffers = context.shared.tenants().memory().set_aside(SESSION_BUFFER_BYTES);
-        Ok(Self { context: context.clone(), tenant, _memory: memory, _claim: claim, _buffers: buffers })
+        Ok(Self { context: context.clone(), tenant, name, _memory: memory, _claim: claim, _buffers: buffers })
     }
 
     /// Remembers and logs a client whose certificate ends soon.
     pub(super) fn note_certificate(&self, principal: &Principal) {
         let context = &self.context;
-        let ending = context.clients.ending.note(self.tenant.key(), principal, context.clock.now(), unix_now());
+        let ending = context.trust().ending().note(principal, unix_now());
         if let Some(ends) = ending.filter(|_| context.logs_connection(principal)) {
             tracing::warn!("a client's certificate ends soon, at {ends}: {principal}");
         }
@@ -61,6 +68,7 @@ impl Presence {
 impl Drop for Presence {
     fn drop(&mut self) {
         self.context.counters.sessions.subtract();
+        self.context.clients.connections.leave(self.name);
         self.tenant.leave();
     }
 }

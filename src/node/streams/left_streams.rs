@@ -37,10 +37,10 @@ impl LeftStreams {
         *known = left;
     }
 
-    /// Returns a line for each tenant. With `only`, no line concerns another one.
-    pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<String> {
+    /// Returns each tenant with its line. With `only`, no line concerns another one.
+    pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<(TenantId, String)> {
         let is_shown = |tenant: &&TenantId| only.is_none_or(|only| only == *tenant) && !is_store_of(trust, tenant);
-        self.tenants.lock().iter().filter(is_shown).map(warning).collect()
+        self.tenants.lock().iter().filter(is_shown).map(|tenant| (tenant.clone(), warning(tenant))).collect()
     }
 }
 

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PAGE_HISTORY_MS;
+use glocal_core::limits::PROBLEM_RECENT_MS;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 
 /// The counts of the last survey, by tenant and name.
 #[derive(Debug, Default)]
-pub(super) struct Recent(Mutex<BTreeMap<(TenantKey, String), Seen>>);
+pub(crate) struct Recent(Mutex<BTreeMap<(TenantKey, String), Seen>>);
 
 /// Count in a survey.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Count<'s> {
-    pub(super) tenant: TenantKey,
-    pub(super) name: &'s str,
-    pub(super) value: u64,
+#[derive(Clone, Debug)]
+pub(crate) struct Count {
+    pub(crate) tenant: TenantKey,
+    pub(crate) name: String,
+    pub(crate) value: u64,
     /// True if its events may be recent, in case the last survey did not have it.
-    pub(super) may_be_new: bool,
+    pub(crate) may_be_new: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,23 +29,37 @@ struct Seen {
 }
 
 impl Recent {
-    /// Takes the counts of a survey. Returns those that have grown within [`PAGE_HISTORY_MS`], in their order.
-    pub(super) fn review<'s>(&self, counts: impl Iterator<Item = Count<'s>>, now: Time) -> Vec<Count<'s>> {
+    /// Takes the counts of a survey. Returns for each the milliseconds since it has grown, if that is within [`PROBLEM_RECENT_MS`].
+    pub(crate) fn review(&self, counts: impl Iterator<Item = Count>, now: Time) -> Vec<Option<u64>> {
         let mut all = self.0.lock();
         let before = std::mem::take(&mut *all);
-        let mut recent = Vec::new();
-        for count in counts {
-            let key = (count.tenant, count.name.to_owned());
+        let review = |Count { tenant, name, value, may_be_new }| {
+            let key = (tenant, name);
             let grown = match before.get(&key) {
-                Some(seen) if count.value <= seen.value => seen.grown,
+                Some(seen) if value <= seen.value => seen.grown,
                 Some(_) => Some(now),
-                None => (count.value > 0 && count.may_be_new).then_some(now),
+                None => (value > 0 && may_be_new).then_some(now),
             };
-            all.insert(key, Seen { value: count.value, grown });
-            if grown.is_some_and(|grown| now < grown.plus_millis(PAGE_HISTORY_MS)) {
-                recent.push(count);
-            }
-        }
-        recent
+            all.insert(key, Seen { value, grown });
+            Some(now.micros_since(grown?) / 1000).filter(|idle_ms| *idle_ms < PROBLEM_RECENT_MS)
+        };
+        counts.map(review).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_is_recent_from_its_growth_on() {
+        let recent = Recent::default();
+        let idle_ms = |value, millis| {
+            let count = Count { tenant: TenantKey(0), name: "home".to_owned(), value, may_be_new: false };
+            recent.review(std::iter::once(count), Time::from_millis(millis))[0]
+        };
+        assert_eq!(idle_ms(5, 0), None, "these events are old ones");
+        assert_eq!([idle_ms(6, 1), idle_ms(6, PROBLEM_RECENT_MS)], [Some(0), Some(PROBLEM_RECENT_MS - 1)]);
+        assert_eq!(idle_ms(6, PROBLEM_RECENT_MS + 1), None);
     }
 }

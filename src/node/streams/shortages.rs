@@ -1,98 +1,83 @@
-//! Finds the stores of MQTT sessions that are short of room, and the names that hold it, for `glocal status` and the page.
+//! Describes a store of MQTT sessions that is short of room, with the names that hold it and the next step.
 
 use std::sync::Arc;
 
-use glocal_core::keys::TenantKey;
+use glocal_core::outcome::{ClientNames, Room};
 use glocal_core::text::shell_word;
-use glocal_core::time::Time;
 use glocal_engine::inquiry::usage::{NOTABLE_PERCENT, is_client};
-use glocal_stream::keeper::{HolderReport, SessionsReport};
-
-use super::recent::{Count, Recent};
+use glocal_stream::keeper::{HolderReport, RefusalReport, SessionsReport};
 
 /// Use of a limit from which it is a problem. Full queues shrink by less than the rest.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
-/// The refusals of each holder.
-#[derive(Debug, Default)]
-pub(crate) struct Shortages(Recent);
-
 /// Problem of one tenant's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shortage {
-    pub(crate) tenant: TenantKey,
-    kind: Kind,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Kind {
+pub(crate) enum Shortage {
     /// A limit is nearly used up. It has the name that holds most, unless many share it.
     Full(Limit, Option<Arc<str>>),
-    /// A name was refused lately. It has the limit of which that name holds much, if there is one.
-    Refused(Arc<str>, Option<Limit>),
+    /// Clients above their shares of a limit were lately refused.
+    Refused(Limit, ClientNames),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Limit {
+pub(crate) enum Limit {
     Memory,
     Queues,
     Retained,
 }
 
-impl Shortages {
-    /// Takes a survey, which is sorted by tenant. A store has one shortage for each limit at most, and one for its largest refused name.
-    pub(crate) fn review(&self, survey: &[(TenantKey, SessionsReport)], now: Time) -> Vec<Shortage> {
-        let holders = survey.iter().flat_map(|(tenant, store)| store.holders.iter().map(|holder| (*tenant, holder)));
-        let counts = holders.filter(|(_, holder)| holder.refused > 0).map(|(tenant, holder)| Count {
-            tenant,
-            name: &holder.name,
-            value: holder.refused,
-            may_be_new: true,
-        });
-        let mut refused = self.0.review(counts, now);
-        refused.dedup_by_key(|count| count.tenant);
-        let mut refused = refused.into_iter().peekable();
-
-        let mut found = Vec::new();
-        for (tenant, store) in survey {
-            let full = [Limit::Memory, Limit::Queues, Limit::Retained].map(|limit| Kind::if_full(limit, store));
-            let name = refused.next_if(|count| count.tenant == *tenant).map(|count| count.name);
-            let holder = store.holders.iter().find(|holder| Some(&*holder.name) == name);
-            let kinds = full.into_iter().flatten().chain(holder.map(|holder| Kind::of_refused(holder, store)));
-            found.extend(kinds.map(|kind| Shortage { tenant: *tenant, kind }));
-        }
-        found
-    }
-}
-
 impl Shortage {
+    /// Returns a shortage for each limit of a store that is nearly used up.
+    pub(crate) fn of_limits(store: &SessionsReport) -> impl Iterator<Item = Self> {
+        [Limit::Memory, Limit::Queues, Limit::Retained].into_iter().filter_map(|limit| Self::if_full(limit, store))
+    }
+
+    /// Returns the shortage behind a refusal, if clients were above their shares of this store. Full queues drop messages, so only the
+    /// other two limits refuse.
+    pub(crate) fn of_refusal(refusal: &RefusalReport) -> Option<Self> {
+        let limit = match refusal.room {
+            _ if refusal.is_within_share || refusal.clients.is_empty() => return None,
+            Room::SessionMemory => Limit::Memory,
+            Room::Retained => Limit::Retained,
+            _ => return None,
+        };
+        Some(Self::Refused(limit, refusal.clients.clone()))
+    }
+
+    /// Returns the clients that it is about.
+    pub(crate) fn clients(&self) -> ClientNames {
+        match self {
+            Self::Full(_, name) => name.iter().filter(|name| is_client(name)).map(ToString::to_string).collect(),
+            Self::Refused(_, clients) => clients.clone(),
+        }
+    }
+
     /// Returns the problem, as a sentence without a period. It has no figure, so a broker need not report it again and again.
     pub(crate) fn title(&self, tenant: &str) -> String {
-        match &self.kind {
-            Kind::Full(limit, None) => {
+        match self {
+            Self::Full(limit, None) => {
                 format!("{tenant} has nearly used up {}, which many clients share", limit.room())
             }
-            Kind::Full(limit, Some(name)) => {
+            Self::Full(limit, Some(name)) => {
                 format!("{tenant} has nearly used up {}, and {} holds most", limit.room(), shown(tenant, name))
             }
-            Kind::Refused(name, Some(limit)) => format!("{} was refused more of {}", shown(tenant, name), limit.room()),
-            Kind::Refused(name, None) => {
-                format!("{} was refused room in the store of MQTT sessions", shown(tenant, name))
-            }
+            Self::Refused(limit, clients) => match clients.names.as_slice() {
+                [name] => format!("{} was refused more of {}", shown(tenant, name), limit.room()),
+                _ => format!("clients of {tenant} were refused more of {}: {clients}", limit.room()),
+            },
         }
     }
 
-    /// Returns the next step, in the same form.
+    /// Returns the next step, in the same form. It is that for the first of several clients.
     pub(crate) fn remedy(&self, tenant: &str) -> String {
-        let (limit, name) = match &self.kind {
-            Kind::Full(limit, name) => (*limit, name.as_deref()),
-            Kind::Refused(name, Some(limit)) => (*limit, Some(&**name)),
-            Kind::Refused(_, None) => return format!("compare the holders in 'glocal sessions --tenant {tenant}'"),
+        let (limit, name) = match self {
+            Self::Full(limit, name) => (*limit, name.as_deref()),
+            Self::Refused(limit, clients) => (*limit, clients.names.first().map(String::as_str)),
         };
         let key = match limit {
             Limit::Memory => "the tenant's memory_bytes, or the broker's",
             Limit::Queues => "queues_percent in the plan",
-            Limit::Retained if matches!(self.kind, Kind::Refused(..)) => "retained_agent_percent in the plan",
+            Limit::Retained if matches!(self, Self::Refused(..)) => "retained_agent_percent in the plan",
             Limit::Retained => "retained_percent in the plan",
         };
         match name {
@@ -107,9 +92,7 @@ impl Shortage {
             _ => format!("raise {key}"),
         }
     }
-}
 
-impl Kind {
     fn if_full(limit: Limit, store: &SessionsReport) -> Option<Self> {
         let (used_bytes, _) = limit.of(store);
         if limit.percent(used_bytes, store) < NEARLY_FULL_PERCENT {
@@ -118,13 +101,6 @@ impl Kind {
         let largest = store.holders.iter().max_by_key(|holder| limit.held_by(holder));
         let notable = largest.filter(|holder| limit.percent(limit.held_by(holder), store) >= NOTABLE_PERCENT);
         Some(Self::Full(limit, notable.map(|holder| Arc::clone(&holder.name))))
-    }
-
-    /// Full queues drop messages, so only the other two limits can have caused a refusal.
-    fn of_refused(holder: &HolderReport, store: &SessionsReport) -> Self {
-        let parts = [Limit::Memory, Limit::Retained].map(|limit| (limit, limit.percent(limit.held_by(holder), store)));
-        let notable = parts.into_iter().filter(|(_, percent)| *percent >= NOTABLE_PERCENT);
-        Self::Refused(Arc::clone(&holder.name), notable.max_by_key(|(_, percent)| *percent).map(|(limit, _)| limit))
     }
 }
 
@@ -167,25 +143,10 @@ fn shown(tenant: &str, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use glocal_core::limits::PAGE_HISTORY_MS;
-
     use super::*;
 
-    fn store(holders: Vec<HolderReport>) -> SessionsReport {
-        SessionsReport {
-            holders,
-            bytes_max: 1000,
-            memory_bytes_max: 1000,
-            retained_bytes_max: 1000,
-            ..SessionsReport::default()
-        }
-    }
-
-    fn lines(shortages: &Shortages, store: SessionsReport, millis: u64) -> Vec<String> {
-        let survey = [(TenantKey(0), SessionsReport::default()), (TenantKey(1), store)];
-        let found = shortages.review(&survey, Time::from_millis(millis));
-        assert!(found.iter().all(|one| one.tenant == TenantKey(1)));
-        found.iter().map(|one| format!("{}; {}", one.title("acme"), one.remedy("acme"))).collect()
+    fn line(shortage: &Shortage) -> String {
+        format!("{}; {}", shortage.title("acme"), shortage.remedy("acme"))
     }
 
     #[test]
@@ -193,7 +154,15 @@ mod tests {
         let line = |bytes, name: &str, queued_bytes| {
             let other = HolderReport { name: "plant/other".into(), memory_bytes: 500, ..HolderReport::default() };
             let holder = HolderReport { name: name.into(), queued_bytes, ..HolderReport::default() };
-            lines(&Shortages::default(), SessionsReport { bytes, ..store(vec![other, holder]) }, 0).concat()
+            let store = SessionsReport {
+                holders: vec![other, holder],
+                bytes,
+                bytes_max: 1000,
+                memory_bytes_max: 1000,
+                retained_bytes_max: 1000,
+                ..SessionsReport::default()
+            };
+            Shortage::of_limits(&store).map(|shortage| line(&shortage)).collect::<String>()
         };
         assert_eq!(line(899, "plant/press", 899), "");
         assert!(line(900, "plant/press", 100).contains("'glocal disconnect --stored acme/plant/press --all'"));
@@ -202,17 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_refused_name_is_a_problem_while_its_count_has_lately_grown() {
-        let shortages = Shortages::default();
-        let lines = |refused, millis| {
-            let small = HolderReport { name: "plant/small".into(), refused, ..HolderReport::default() };
-            let large = HolderReport { name: "plant/large".into(), retained_bytes: 250, ..small };
-            lines(&shortages, store(vec![large, small]), millis)
-        };
-        assert!(lines(0, 0).is_empty());
-        let line = "acme/plant/large was refused more of the room for retained messages; delete some with \
-                    \"glocal stream purge MQTT_retained --subject '$MQTT.retained.NAME.>'\", or raise retained_agent_percent in the plan";
-        assert_eq!(lines(1, 1), [line]);
-        assert!(lines(1, PAGE_HISTORY_MS + 1).is_empty());
+    fn every_refused_client_is_named() {
+        let refused =
+            |names: &[&str]| Shortage::Refused(Limit::Retained, names.iter().map(ToString::to_string).collect());
+        let one = "acme/plant/large was refused more of the room for retained messages; delete some with \
+                   \"glocal stream purge MQTT_retained --subject '$MQTT.retained.NAME.>'\", or raise retained_agent_percent in the plan";
+        assert_eq!(line(&refused(&["plant/large"])), one);
+        assert!(line(&refused(&["plant/large", "plant/small"])).contains(": plant/large, plant/small; delete some"));
     }
 }

@@ -18,7 +18,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::provider::signature_algorithms;
 use super::refusal::refuse;
-use super::{Trust, Usage};
+use super::{Trust, Usage, unix_now};
 use crate::os::live::Live;
 
 /// Verifier for the peers of one kind of connection. It uses the current trust epoch.
@@ -68,14 +68,28 @@ impl PeerVerifier {
             Expected::Broker(node, tenant) => ("dial", identify_broker(&trust, node, tenant.as_ref(), &chain, now)),
             Expected::Tunnel(node) => ("dial", identify_broker(&trust, node, None, &chain, now)),
         };
-        result.map(drop).map_err(|reason| {
-            let uid = glocal_pki::fingerprint(leaf).uid();
-            trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain));
-            match self.foreign(reason, leaf) {
-                Some(foreign) => CertificateError::Other(OtherError(Arc::new(foreign))).into(),
-                None => refuse(reason),
-            }
+        let Err(reason) = result else {
+            trust.forget_unproved(leaf);
+            return Ok(());
+        };
+        let uid = glocal_pki::fingerprint(leaf).uid();
+        trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain));
+        if reason == Deny::CertExpired && self.is_for_clients() && trust.await_proof(&chain, now) {
+            return Ok(());
+        }
+        Err(match self.foreign(reason, leaf) {
+            Some(foreign) => CertificateError::Other(OtherError(Arc::new(foreign))).into(),
+            None => refuse(reason),
         })
+    }
+
+    const fn is_for_clients(&self) -> bool {
+        matches!(self.expected, Expected::Client | Expected::Device)
+    }
+
+    /// Refuses a client that has proved the key of an ended certificate, see [`super::unproved`].
+    fn after_proof(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
+        if self.is_for_clients() { self.trust.now().note_proof(leaf, unix_now()).map_err(refuse) } else { Ok(()) }
     }
 
     /// Returns what the log can say about a refused client: its name if the fabric has certified it, or the likely mistake.
@@ -118,7 +132,7 @@ fn identify_broker(
     if principal.node() == Some(expected) { Ok(principal) } else { Err(Deny::UnknownNode) }
 }
 
-/// Methods that both verifier traits share. rustls itself verifies the signatures of the handshake.
+/// Methods that the verifiers of servers share. rustls itself verifies the signatures of the handshake.
 macro_rules! handshake_signatures {
     () => {
         fn verify_tls12_signature(
@@ -169,7 +183,29 @@ impl ClientCertVerifier for PeerVerifier {
         self.verify(end_entity, intermediates, now).map(|()| ClientCertVerified::assertion())
     }
 
-    handshake_signatures!();
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let valid = verify_tls12_signature(message, cert, dss, &signature_algorithms())?;
+        self.after_proof(cert).map(|()| valid)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let valid = verify_tls13_signature(message, cert, dss, &signature_algorithms())?;
+        self.after_proof(cert).map(|()| valid)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        signature_algorithms().supported_schemes()
+    }
 }
 
 impl ServerCertVerifier for PeerVerifier {

@@ -11,7 +11,7 @@ use glocal_core::name::SiteName;
 
 use super::Home;
 use crate::Now;
-use crate::keeper::{CopyReport, CopySums, Gap, Queue, SessionsReport, Storage, StreamReport};
+use crate::keeper::{CopyReport, CopySums, Gap, Queue, RefusalReport, SessionsReport, Storage, StreamReport};
 
 /// Storage and backlog of a home's tenants.
 #[derive(Debug, Default)]
@@ -30,6 +30,8 @@ pub struct Survey {
     pub streams: Vec<(TenantKey, StreamReport)>,
     /// Tenants whose store keeps MQTT sessions. Each lists at most [`SURVEY_TENANT_QUEUES_MAX`] clients.
     pub mqtt: Vec<(TenantKey, SessionsReport)>,
+    /// Work that was lately refused for lack of room, sorted by tenant.
+    pub refusals: Vec<(TenantKey, RefusalReport)>,
     /// Damaged rows that the home has met since its start.
     pub damaged: u64,
     /// Publishes and acknowledgements that it has dropped without an answer since then.
@@ -97,6 +99,7 @@ impl Home {
             survey
                 .gaps
                 .extend(member.keeper.survey_gaps(SURVEY_GAPS_MAX, now.time).into_iter().map(|gap| (*tenant, gap)));
+            survey.refusals.extend(member.keeper.survey_refusals(now.time).into_iter().map(|one| (*tenant, one)));
             if storage.streams > 0 {
                 survey.tenants.push((*tenant, storage));
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));

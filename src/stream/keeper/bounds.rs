@@ -3,6 +3,7 @@
 pub(super) mod budget;
 pub(super) mod expiry;
 pub(super) mod ledger;
+pub(super) mod refusals;
 pub(super) mod retention;
 pub(super) mod survey;
 pub(super) mod usage;

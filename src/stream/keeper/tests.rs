@@ -56,6 +56,7 @@ mod queues;
 mod rates;
 mod reach;
 mod recoveries;
+mod refusals;
 mod restores;
 mod results;
 mod resumption;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
+use glocal_core::outcome::Room;
 
 use super::bounds::ledger::{AccountId, Ledger, Resource};
 use super::publishing::headers::raw_value;
@@ -106,7 +107,8 @@ impl Keeper {
         let RetainedLimits { all, one_writer } = self.retained_limits();
         // An operator who lets one writer have more than half wants no room to be kept for others.
         let leaves_room = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, more_in_all, all);
-        let reason = if more > 0 && self.ledger.held(writer, Resource::Retained) + more > one_writer {
+        let exceeds_own = more > 0 && self.ledger.held(writer, Resource::Retained) + more > one_writer;
+        let reason = if exceeds_own {
             format!(
                 "this client's retained messages may have {one_writer} bytes: delete some, or raise retained_agent_percent"
             )
@@ -115,7 +117,8 @@ impl Keeper {
         } else {
             return Ok(());
         };
-        Err(self.refuse_writer(writer, reason).into())
+        let is_within_share = !exceeds_own && self.is_within_share(writer, Resource::Retained, more_in_all, all);
+        Err(self.refuse_writer(writer, is_within_share, reason).into())
     }
 
     /// At a site, checks that a retained message or a deletion has room to wait for the home. No limit may drop it later.
@@ -134,11 +137,13 @@ impl Keeper {
             return Ok(());
         }
         let reason = "too many retained messages of this client wait for the home: try again when the link is up";
-        Err(self.refuse_writer(writer, reason.to_owned()))
+        let is_within_share = self.is_within_share(writer, Resource::Pending, bytes, 2 * one_writer.min(all))
+            && self.is_within_share(writer, Resource::Memory, memory_bytes, self.memory_bytes_max);
+        Err(self.refuse_writer(writer, is_within_share, reason.to_owned()))
     }
 
-    fn refuse_writer(&mut self, writer: AccountId, description: String) -> ApiError {
-        self.ledger.refuse(writer);
+    fn refuse_writer(&mut self, writer: AccountId, is_within_share: bool, description: String) -> ApiError {
+        self.refuse_account(writer, Room::Retained, is_within_share);
         ApiError { description, ..ApiError::resource_limits() }
     }
 

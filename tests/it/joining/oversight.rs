@@ -75,7 +75,7 @@ fn a_report_is_bounded_text_and_only_a_broker_can_send_one() {
     let shown = &hub.broker.ask("status")["brokers"][0];
     assert_eq!((shown["problems"].as_array().unwrap().len(), &shown["omitted"]), (16, &json!(83)));
     assert!(!shown["problems"][0]["text"].as_str().unwrap().contains(is_unprintable));
-    says(&hub.machine, "status", 0, "plant/b1 reports 94 more");
+    says(&hub.machine, "status", 0, "plant/b1 reports 83 more");
     assert_eq!(hub.broker.metric("glocal_broker_release", &[PLANT]), 9_008_007);
     assert_eq!(hub.broker.metric("glocal_broker_problems", &[PLANT, r#"kind="other""#]), 16);
     let metrics = format!("http://{}/metrics", hub.broker.ops());

@@ -10,13 +10,21 @@ use crate::time::UnixTime;
 /// Names of a client, and the facts about its certificate by which it can be revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
-    /// The certificate. Its end is not recorded.
+    /// The certificate. The encoded form lacks its end.
     pub leaf: LeafName,
     /// Key that has issued it. For a client of another broker, zeros replace the part that this broker has not announced.
     pub issuer: KeyId,
 }
 
 impl Credential {
+    /// Returns the certificate of a principal with its end, or `None` if it has none.
+    #[must_use]
+    pub fn of(principal: &Principal) -> Option<Self> {
+        let not_after = principal.not_after?;
+        let Self { leaf, issuer } = Self::decode(&Self::encode(principal), not_after)?;
+        Some(Self { leaf: LeafName { not_after, ..leaf }, issuer })
+    }
+
     /// Returns the encoded credential of a principal: tenant, region, agent and serial number, each after one byte of length, and
     /// then issuer and start of its certificate, if they are known.
     #[must_use]

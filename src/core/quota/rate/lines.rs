@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::TokenBucket;
 use crate::deny::Deny;
 use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND, LOG_SUMMARY_MS, WAITING_LINES_MAX};
+use crate::outcome::{ClientNames, RefusedClients};
 use crate::time::Time;
 
 /// Limiter for log lines per second, shared by any number of callers. It counts omitted lines.
@@ -89,9 +90,24 @@ pub struct TenantLines {
     pub seals: RareLine,
     /// Agent and name of the last DENY line for each reason.
     refusals: Mutex<BTreeMap<Deny, String>>,
+    /// Clients that a limit has refused, by the reason, and by whether they were within their shares.
+    refused: Mutex<BTreeMap<(Deny, bool), RefusedClients>>,
 }
 
 impl TenantLines {
+    /// Notes that a limit has refused the client whose name has this hash.
+    pub(crate) fn note_client(&self, cause: (Deny, bool), hash: u64, name: impl FnOnce() -> String, now: Time) {
+        self.refused.lock().entry(cause).or_default().note(hash, name, now);
+    }
+
+    /// Returns the clients that a limit has lately refused, within or above their shares, and the time of the last refusal.
+    pub fn refused_clients(&self, reason: Deny, is_within_share: bool, now: Time) -> Option<(ClientNames, Time)> {
+        let mut refused = self.refused.lock();
+        let clients = refused.get_mut(&(reason, is_within_share))?;
+        let names = Some(clients.recent(now)).filter(|names| !names.is_empty())?;
+        Some((names, clients.last()?))
+    }
+
     /// Notes a refusal that is logged, for the operators' page.
     pub(crate) fn note_refusal(&self, reason: Deny, text: String) {
         self.refusals.lock().insert(reason, text);
@@ -112,6 +128,7 @@ impl Default for TenantLines {
             withheld: RareLine::default(),
             seals: RareLine::default(),
             refusals: Mutex::default(),
+            refused: Mutex::default(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Metrics of this broker's backups. The *controller*, which manages the fabric, also exports the health of the other brokers. No
+//! Metrics of this broker's problems and backups. The *controller*, which manages the fabric, also exports the health of the other brokers. No
 //! label contains text that one of those brokers has chosen.
 
 use std::collections::BTreeMap;
@@ -8,10 +8,17 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{NodeCollector, Samples, gauges, one};
 use crate::controller::brokers::{BrokerState, BrokerStatus};
+use crate::controller::health::Kind;
+use crate::ops::protocol::problems::Level;
 use crate::os::last_backup::LastBackup;
 use crate::trust::unix_now;
 
 impl NodeCollector {
+    pub(super) fn problems(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let counts = by_kind_and_level(self.problems.iter().map(|problem| (problem.kind, problem.level)));
+        gauges(e, "problems", "Entries in this broker's list of problems", counts)
+    }
+
     pub(super) fn brokers(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let backup = LastBackup::read(&self.context.config().state_dir, unix_now());
         let age = backup.age_s.map(one).unwrap_or_default();
@@ -32,12 +39,20 @@ impl NodeCollector {
 }
 
 fn problems(of: &BrokerStatus) -> Samples {
-    let mut counts = BTreeMap::<_, u64>::new();
-    for problem in &of.problems {
-        *counts.entry((problem.kind.code(), if problem.critical { "critical" } else { "warning" })).or_default() += 1;
+    let level = |is_critical| if is_critical { Level::Critical } else { Level::Warning };
+    let mut samples = by_kind_and_level(of.problems.iter().map(|problem| (problem.kind, level(problem.critical))));
+    for (labels, _) in &mut samples {
+        labels.insert(0, ("broker", of.broker.clone()));
     }
-    let labels = |(kind, level): (&str, &str)| {
-        vec![("broker", of.broker.clone()), ("kind", kind.to_owned()), ("level", level.to_owned())]
-    };
+    samples
+}
+
+fn by_kind_and_level(problems: impl Iterator<Item = (Kind, Level)>) -> Samples {
+    let mut counts = BTreeMap::<_, u64>::new();
+    for problem in problems {
+        *counts.entry(problem).or_default() += 1;
+    }
+    let labels =
+        |(kind, level): (Kind, Level)| vec![("kind", kind.code().to_owned()), ("level", level.code().to_owned())];
     counts.into_iter().map(|(key, count)| (labels(key), count)).collect()
 }

@@ -23,5 +23,5 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
 
 fn urgency(row: &BrokerStatus) -> u64 {
     let worst = row.problems.first().map_or(0, |problem| 1 + u64::from(problem.critical));
-    if row.state == BrokerState::Silent { 3 } else { worst }
+    if matches!(row.state, BrokerState::Silent | BrokerState::CutOff) { 3 } else { worst }
 }

@@ -10,16 +10,17 @@ use glocal_core::tenant::Tenants;
 use serde_json::{Value, json};
 
 use super::table::{self, Cell, Column, Query};
-use super::tenants::{Rate, Traffics, name};
+use super::tenants::{Rate, name};
 use crate::context::Context;
 use crate::control_queue::KnownEdge;
 use crate::edges::status::{ConnectionState, Transport};
+use crate::ops::problems::facts::Mesh;
+use crate::ops::problems::look::Look;
+use crate::ops::protocol::problems::Level;
 use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.
 const NAMED: usize = 4;
-/// Queued bytes from which an edge counts as full, if two samples in a row find them.
-const FULL_BYTES: usize = 128 * 1024;
 
 /// Edges of this broker, by name.
 pub(super) type OwnEdges = BTreeMap<String, OwnEdge>;
@@ -28,15 +29,11 @@ pub(super) type OwnEdges = BTreeMap<String, OwnEdge>;
 #[derive(Clone, Debug)]
 pub(super) struct OwnEdge {
     name: Label,
-    pub(super) peer: String,
     pub(super) state: ConnectionState,
     pub(super) sent: Rate,
     received: Rate,
     queued_bytes: usize,
-    /// Tenant with the most queued bytes, if the edge is full.
-    pub(super) filled_by: Option<TenantKey>,
-    /// Tenants of a dedicated edge whose connections have failed.
-    pub(super) failed: Vec<(TenantKey, ConnectionState)>,
+    is_full: bool,
     tenants: Arc<TenantSet>,
 }
 
@@ -49,56 +46,38 @@ struct Row<'s> {
 }
 
 /// Reads this broker's edges, `seconds` after the last time.
-pub(super) fn sample(context: &Context, before: &OwnEdges, traffics: &Traffics, seconds: f64) -> OwnEdges {
+pub(super) fn sample(context: &Context, before: &OwnEdges, mesh: &Mesh, seconds: f64) -> OwnEdges {
+    let full: BTreeSet<_> =
+        mesh.own_edges.iter().filter(|edge| edge.filled_by.is_some()).map(|edge| &*edge.name).collect();
     let mut edges = OwnEdges::new();
     for status in context.edges.list() {
         let edge = status.edge();
         let last = before.get(edge.name().as_str());
+        let link = context.shared.link(edge.key());
         let mut own = OwnEdge {
             name: edge.name().clone(),
-            peer: edge.peer().to_string(),
             state: status.state(),
             sent: last.map(|last| last.sent).unwrap_or_default(),
             received: last.map(|last| last.received).unwrap_or_default(),
-            queued_bytes: 0,
-            filled_by: None,
-            failed: status.tenants().into_iter().filter(|(_, state)| !state.up && state.failure.is_some()).collect(),
+            queued_bytes: link.map_or(0, |link| link.inbox().with(|lanes| lanes.sched().backlog_bytes())),
+            is_full: full.contains(edge.name().as_str()),
             tenants: edge.effective(),
         };
         own.sent.follow(status.sent_bytes.value(), seconds);
         own.received.follow(status.received_bytes.value(), seconds);
-        if let Some(link) = context.shared.link(edge.key()) {
-            link.inbox().with(|lanes| {
-                let sched = lanes.sched();
-                own.queued_bytes = sched.backlog_bytes();
-                if last.is_some_and(|last| last.queued_bytes.min(own.queued_bytes) >= FULL_BYTES) {
-                    own.filled_by = traffics.keys().copied().max_by_key(|tenant| sched.tenant_backlog(*tenant));
-                }
-            });
-        }
         edges.insert(edge.name().to_string(), own);
     }
     edges
 }
 
-/// Returns the brokers to which edges that are up lead from `own`, including `own`.
-pub(super) fn reachable<'e>(own: &'e str, edges: &'e [KnownEdge]) -> BTreeSet<&'e str> {
-    let mut neighbours: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for KnownEdge { ends: [one, other], .. } in edges.iter().filter(|edge| edge.cost.is_some()) {
-        neighbours.entry(one).or_default().push(other);
-        neighbours.entry(other).or_default().push(one);
-    }
-    let mut reached = BTreeSet::from([own]);
-    let mut next = vec![own];
-    while let Some(broker) = next.pop() {
-        next.extend(neighbours.remove(broker).into_iter().flatten().filter(|other| reached.insert(other)));
-    }
-    reached
-}
-
 /// Returns the brokers and edges for the map.
-pub(super) fn map(context: &Context, edges: &[KnownEdge], own: &OwnEdges, reached: &BTreeSet<&str>) -> Value {
-    let broker = |name: String| json!({ "reachable": reached.contains(name.as_str()), "name": name });
+pub(super) fn map(context: &Context, look: &Look, own: &OwnEdges, reached: &BTreeSet<&str>) -> Value {
+    let node = context.shared.node.to_string();
+    let mut critical = BTreeSet::new();
+    for problem in look.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {
+        critical.extend(problem.brokers.iter().chain(problem.brokers.is_empty().then_some(&node)));
+    }
+    let broker = |name: String| json!({ "reachable": reached.contains(name.as_str()), "is_critical": critical.contains(&name), "name": name });
     let trust = context.trust();
     let brokers: Vec<_> = trust.bundle().head().nodes.iter().map(|entry| broker(entry.node.to_string())).collect();
     let edge = |edge: &KnownEdge| {
@@ -106,7 +85,7 @@ pub(super) fn map(context: &Context, edges: &[KnownEdge], own: &OwnEdges, reache
         let bytes_per_s = own.map(|own| own.sent.per_s + own.received.per_s);
         json!({ "name": edge.name, "ends": edge.ends, "state": state(edge, own, reached), "bytes_per_s": bytes_per_s })
     };
-    json!({ "brokers": brokers, "edges": edges.iter().map(edge).collect::<Vec<_>>() })
+    json!({ "brokers": brokers, "edges": look.edges.iter().map(edge).collect::<Vec<_>>() })
 }
 
 /// Returns the table of all edges. Only this broker's own have figures.
@@ -151,7 +130,7 @@ pub(super) fn table(
 /// Returns the state of an edge. That of an edge between brokers that are out of reach is not known any more.
 fn state(edge: &KnownEdge, own: Option<&OwnEdge>, reached: &BTreeSet<&str>) -> &'static str {
     match own {
-        Some(own) if own.state.up && own.filled_by.is_some() => "full",
+        Some(own) if own.state.up && own.is_full => "full",
         Some(own) => own.state.code(),
         None if !edge.ends.iter().any(|end| reached.contains(end.as_str())) => "unknown",
         None if edge.cost.is_some() => "up",
@@ -174,22 +153,4 @@ fn carried(tenants: &Tenants, set: &TenantSet, wanted: Option<TenantKey>) -> Str
     let keys = first.into_iter().chain(set.iter().filter(|key| Some(*key) != first));
     let names: Vec<_> = keys.take(NAMED).map(|key| name(tenants, key)).collect();
     names.join(", ") + if set.len() > NAMED { ", …" } else { "" }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn brokers_behind_an_edge_that_is_down_are_not_reachable() {
-        let edge = |ends: [&str; 2], cost| KnownEdge { name: ends.concat(), ends: ends.map(str::to_owned), cost };
-        let edges = [
-            edge(["a", "b"], Some(1)),
-            edge(["c", "b"], Some(1)),
-            edge(["a", "c"], None),
-            edge(["c", "d"], None),
-            edge(["d", "e"], Some(1)),
-        ];
-        assert_eq!(reachable("a", &edges), BTreeSet::from(["a", "b", "c"]));
-    }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use glocal_core::deny::Deny;
 use glocal_core::limits::{PAGE_CLOSED_FACTOR, PAGE_SAMPLE_ITEMS, PAGE_SAMPLE_MS_MIN};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
@@ -12,14 +11,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::chart::Chart;
 use super::edges::{self, OwnEdges};
-use super::incidents::{IncidentKind, Incidents};
 use super::tenants::{self, Traffics, name};
 use crate::context::Context;
-use crate::control_queue::KnownEdge;
-use crate::ops::outlook::outlook;
-use crate::ops::protocol::status::Outlook;
-use crate::streams::HomeRefusal;
-use crate::streams::shortages::Shortage;
+use crate::ops::problems::look::{Look, Patience, look};
 
 /// Holder of the samples. Its lock also lets only one answer be made at a time.
 #[derive(Debug, Default)]
@@ -34,18 +28,9 @@ pub(super) struct Samples {
     pub(super) interval_ms: u64,
     pub(super) tenant_count: usize,
     pub(super) traffics: Traffics,
-    pub(super) incidents: Incidents,
     pub(super) own_edges: OwnEdges,
-    pub(super) edges: Vec<KnownEdge>,
-    pub(super) survey: Survey,
-    /// Problems of the stores of MQTT sessions in that survey.
-    pub(super) shortages: Vec<Shortage>,
-    /// True if the home has not answered, so that the survey is an older one.
-    pub(super) is_home_silent: bool,
-    /// A line for each tenant whose streams are not available.
-    pub(super) refused_streams: Vec<HomeRefusal>,
-    /// `None` unless this broker is a site.
-    pub(super) outlook: Option<Outlook>,
+    /// State and problems of the broker at the last sample.
+    pub(super) look: Look,
     pub(super) charts: Charts,
     pub(super) usage: super::usage::Usage,
 }
@@ -85,22 +70,10 @@ impl Sampler {
         if samples.at.is_some_and(|at| context.clock.now() < at.plus_millis(samples.interval_ms)) {
             return Some(samples);
         }
-        let (survey, refused_streams, edges, outlook) = tokio::join!(
-            context.streams.survey(),
-            context.streams.refusals(),
-            context.control.edges(),
-            outlook(context, None)
-        );
+        samples.look = look(context, None, Patience::Long).await?;
         let context = context.clone();
         // The work grows with the number of tenants, so it stays outside the threads of sessions.
         let sampled = tokio::task::spawn_blocking(move || {
-            samples.edges = edges;
-            samples.outlook = outlook;
-            samples.refused_streams = refused_streams;
-            samples.is_home_silent = survey.is_none();
-            if let Some(survey) = survey {
-                samples.survey = survey;
-            }
             samples.add(&context);
             samples
         });
@@ -109,6 +82,10 @@ impl Sampler {
 }
 
 impl Samples {
+    pub(super) fn survey(&self) -> &Survey {
+        &self.look.facts.store.survey
+    }
+
     fn add(&mut self, context: &Context) {
         let now = context.clock.now();
         // The clock and all counters start at zero.
@@ -118,31 +95,16 @@ impl Samples {
         let tenants = context.shared.tenants();
         self.tenant_count = 0;
         for tenant in tenants.iter() {
-            tenants::sample(tenant, &mut self.traffics, &mut self.incidents, now, seconds);
+            tenants::sample(tenant, &mut self.traffics, seconds);
             self.tenant_count += 1;
         }
         self.traffics.retain(|key, _| tenants.by_id(name(&tenants, *key)).is_some_and(|tenant| tenant.key() == *key));
-        self.own_edges = edges::sample(context, &self.own_edges, &self.traffics, seconds);
-        self.note_counters(context, now);
-        self.shortages = context.streams.shortages.review(&self.survey.mqtt, now);
+        self.own_edges = edges::sample(context, &self.own_edges, &self.look.facts.mesh, seconds);
         self.draw(&tenants, context.counters.sessions.value(), now);
 
-        let consumers = self.survey.tenants.iter().map(|(_, storage)| storage.consumers).sum::<u64>();
-        let items = self.tenant_count + context.counters.sessions.value() + self.edges.len();
+        let consumers = self.survey().tenants.iter().map(|(_, storage)| storage.consumers).sum::<u64>();
+        let items = self.tenant_count + context.counters.sessions.value() + self.look.edges.len();
         self.interval_ms = interval_ms(items as u64 + consumers);
-    }
-
-    /// Notes the counters that belong to no tenant.
-    fn note_counters(&mut self, context: &Context, now: Time) {
-        let trust = context.trust();
-        for reason in Deny::ALL {
-            self.incidents.note(IncidentKind::Certificate(*reason), None, trust.refusals().count(*reason), now);
-        }
-        self.incidents.note(IncidentKind::Connections, None, context.counters.connections_refused.value(), now);
-        self.incidents.note(IncidentKind::BridgeFaults, None, context.counters.bridge_faults.value(), now);
-        self.incidents.note(IncidentKind::FailedCommits, None, context.streams.failed_commits.value(), now);
-        self.incidents.note(IncidentKind::LostPublishes, None, self.survey.lost, now);
-        self.incidents.note(IncidentKind::DamagedRows, None, self.survey.damaged, now);
     }
 
     fn draw(&mut self, tenants: &Tenants, sessions: usize, now: Time) {
@@ -154,8 +116,9 @@ impl Samples {
         let open = tenants.iter().map(|tenant| (tenant.key(), f64::from(tenant.session_count())));
         self.charts.sessions.add(now, sessions as f64, open, tenant);
 
-        let backlog: u64 = self.survey.tenants.iter().map(|(_, storage)| storage.backlog).sum();
-        let queues = self.survey.queues.iter().map(|(key, queue)| ((*key, queue), queue.backlog.messages() as f64));
+        let survey = &self.look.facts.store.survey;
+        let backlog: u64 = survey.tenants.iter().map(|(_, storage)| storage.backlog).sum();
+        let queues = survey.queues.iter().map(|(key, queue)| ((*key, queue), queue.backlog.messages() as f64));
         let queue = |(key, queue): (_, &Queue)| format!("{} {}/{}", name(tenants, key), queue.stream, queue.consumer);
         self.charts.queues.add(now, backlog as f64, queues, queue);
     }

@@ -1,16 +1,15 @@
 //! Builds the response to `/page/state`: everything that the operators' web page shows at one time.
 
+use glocal_core::limits::PAGE_PROBLEMS_MAX;
 use serde_json::{Value, json};
 
-use super::attention::Attention;
 use super::sampler::{Sampler, Samples};
 use super::table::Query;
 use super::{brokers, devices, edges, queues, sessions, streams, tenants};
 use crate::context::Context;
+use crate::ops::problems::Findings;
+use crate::ops::problems::look::edges::reachable;
 use crate::ops::protocol::status::Outlook;
-use crate::ops::reports;
-use crate::os::last_backup::LastBackup;
-use crate::trust::unix_now;
 
 /// Returns the report.
 ///
@@ -38,13 +37,19 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "" => Ok(Value::Null),
         "edges" => {
             let node = context.shared.node.to_string();
-            edges::table(context, &samples.edges, &samples.own_edges, &edges::reachable(&node, &samples.edges), query)
+            edges::table(
+                context,
+                &samples.look.edges,
+                &samples.own_edges,
+                &reachable(&node, &samples.look.edges),
+                query,
+            )
         }
-        "tenants" => tenants::table(&all, &samples.traffics, &samples.survey, query),
-        "queues" => queues::table(&all, &samples.survey, query),
-        "streams" => streams::table(&all, &context.shared.node, &samples.survey, query),
-        "copies" => streams::copies(&all, &samples.survey, query),
-        "devices" => devices::table(&all, &samples.survey, query),
+        "tenants" => tenants::table(&all, &samples.traffics, samples.survey(), query),
+        "queues" => queues::table(&all, samples.survey(), query),
+        "streams" => streams::table(&all, &context.shared.node, samples.survey(), query),
+        "copies" => streams::copies(&all, samples.survey(), query),
+        "devices" => devices::table(&all, samples.survey(), query),
         "usage" => samples.usage.table(context, query),
         "brokers" => brokers::table(context, query),
         _ => {
@@ -57,11 +62,12 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
 fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) -> Value {
     let now = context.clock.now();
     let node = context.shared.node.to_string();
-    let reached = edges::reachable(&node, &samples.edges);
+    let reached = reachable(&node, &samples.look.edges);
     let trust = context.trust();
     let head = trust.bundle().head();
     let all = context.shared.tenants();
     let charts = &samples.charts;
+    let facts = &samples.look.facts;
     let mut report = json!({
         "refresh_ms": samples.interval_ms,
         "broker": {
@@ -71,24 +77,24 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
             "uptime_s": now.as_millis() / 1000,
             "is_leaving": context.lame_duck.is_cancelled(),
             "is_controller": context.config().controller.is_some(),
-            "backup_age_s": LastBackup::read(&context.config().state_dir, unix_now()).age_s,
-            "cell": context.streams.store().cell_status().as_ref().map(reports::cell),
+            "backup_age_s": facts.backup.as_ref().and_then(|backup| backup.age_s),
+            "cell": facts.store.cell,
             "bundle_version": head.version,
             // Seconds since 1970.
             "bundle_ends": head.expires.0,
             "certificate_ends": trust.identity_ends().0,
             "brokers": head.nodes.len(),
             "reachable": reached.len(),
-            "edges": samples.edges.len(),
-            "edges_up": samples.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count(),
+            "edges": samples.look.edges.len(),
+            "edges_up": samples.look.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count(),
             "tenants": samples.tenant_count,
             "sessions": context.counters.sessions.value(),
             "memory_bytes": all.memory().taken(),
             "memory_bytes_max": all.memory().bounds().node_bytes,
-            "stored_bytes": samples.survey.tenants.iter().map(|(_, storage)| storage.bytes).sum::<u64>(),
-            "outlook": samples.outlook.as_ref().map(with_first_site),
+            "stored_bytes": samples.survey().tenants.iter().map(|(_, storage)| storage.bytes).sum::<u64>(),
+            "outlook": facts.store.outlook.as_ref().map(with_first_site),
         },
-        "attention": Attention::of(context, samples, &reached),
+        "attention": attention(&samples.look.findings),
     });
     // `json!` would copy these large values.
     if let Some(report) = report.as_object_mut() {
@@ -99,13 +105,23 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
             ("agents", &charts.agents),
             ("queues", &charts.queues),
         ];
-        let map =
-            if with_map { edges::map(context, &samples.edges, &samples.own_edges, &reached) } else { Value::Null };
+        let map = if with_map { edges::map(context, &samples.look, &samples.own_edges, &reached) } else { Value::Null };
         report.insert("charts".into(), charts.into_iter().map(|(name, chart)| (name, chart.report(now))).collect());
         report.insert("map".into(), map);
         report.insert("table".into(), table);
     }
     report
+}
+
+/// Returns the beginnings of the lists of problems and of notes, with the numbers of the others.
+fn attention(Findings { problems, notes, summary }: &Findings) -> Value {
+    json!({
+        "summary": summary.map(|summary| summary.to_string()),
+        "problems": Vec::from_iter(problems.iter().take(PAGE_PROBLEMS_MAX)),
+        "omitted": problems.len().saturating_sub(PAGE_PROBLEMS_MAX),
+        "notes": Vec::from_iter(notes.iter().take(PAGE_PROBLEMS_MAX)),
+        "notes_omitted": notes.len().saturating_sub(PAGE_PROBLEMS_MAX),
+    })
 }
 
 /// Returns an outlook with only the site whose quota ends first.

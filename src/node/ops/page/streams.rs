@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use super::tenants::name;
+use crate::ops::problems::copies::origin;
 
 struct StreamRow<'s> {
     tenant: &'s str,
@@ -80,13 +81,8 @@ pub(super) fn copies(tenants: &Tenants, survey: &Survey, query: &Query) -> Resul
 }
 
 /// Returns the name of a tenant's site on a broker, or `None` if the broker is no site of it.
-pub(super) fn own_site(tenants: &Tenants, tenant: TenantKey, node: &NodeId) -> Option<SiteName> {
+fn own_site(tenants: &Tenants, tenant: TenantKey, node: &NodeId) -> Option<SiteName> {
     tenants.by_key(tenant)?.section().store_at(node)?.site.cloned()
-}
-
-/// Returns the origin of a copy as commands name it, such as `readings@plant`.
-pub(super) fn origin(copy: &CopyReport) -> String {
-    format!("{}@{}", copy.origin, SiteName::store_name(copy.site.as_ref()))
 }
 
 fn kind(stream: &str) -> &'static str {

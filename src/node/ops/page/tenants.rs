@@ -2,17 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::count::Harm;
-use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
 use glocal_core::tenant::{Tenant, Tenants};
-use glocal_core::time::Time;
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::Storage;
 use serde_json::Value;
 
-use super::incidents::{IncidentKind, Incidents};
 use super::table::{self, Cell, Column, Query};
 
 /// Traffic of the tenants that ever had any.
@@ -57,7 +53,7 @@ impl Traffic {
 }
 
 /// Reads the counters of a tenant, `seconds` after the last time.
-pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, incidents: &mut Incidents, now: Time, seconds: f64) {
+pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, seconds: f64) {
     let key = tenant.key();
     let counters = tenant.counters();
     let (mut published, mut published_bytes, mut relayed_in, mut delivered, mut dropped) = (0, 0, 0, 0, 0);
@@ -67,21 +63,10 @@ pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, incidents: &mut I
         published_bytes += counters.published_bytes.value();
         relayed_in += counters.relayed_in.value();
         delivered += counters.written.value();
-        for (reason, count) in counters.drops_by_reason().filter(|(reason, _)| !reason.is_harmless()) {
-            dropped += count;
-            if reason.harm(class) != Harm::Nothing {
-                incidents.note(IncidentKind::Dropped(class, reason), Some(key), count, now);
-            }
-        }
+        let drops = counters.drops_by_reason().filter(|(reason, _)| !reason.is_harmless());
+        dropped += drops.map(|(_, count)| count).sum::<u64>();
     }
-    let mut refused = 0;
-    for (reason, count) in counters.denials_by_reason() {
-        refused += count;
-        // These are drops, too.
-        if reason != Deny::Rate {
-            incidents.note(IncidentKind::Denied(reason), Some(key), count, now);
-        }
-    }
+    let refused = counters.denials_by_reason().map(|(_, count)| count).sum();
     if published + relayed_in + delivered + dropped + refused == 0 {
         return;
     }
@@ -120,8 +105,8 @@ pub(super) fn table(tenants: &Tenants, traffics: &Traffics, survey: &Survey, que
 }
 
 /// Returns the used part of a tenant's quota for stored bytes.
-pub(super) fn used_part(storage: &Storage) -> f64 {
-    storage.bytes as f64 / storage.quota.bytes.max(1) as f64
+fn used_part(storage: &Storage) -> f64 {
+    (storage.bytes + storage.queued_bytes) as f64 / storage.quota.bytes.max(1) as f64
 }
 
 /// Returns the id of a tenant.

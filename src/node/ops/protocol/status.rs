@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::edges::Bridge;
-pub use crate::clients::ending::EndingCertificates;
+use super::problems::{Problem, Summary};
 use crate::controller::brokers::BrokerStatus;
 use crate::os::last_backup::LastBackup;
 pub use crate::reload::AwaitedSection;
 pub use crate::reloader::RefusedBundle;
+pub use crate::trust::ending::EndingCertificates;
 
 /// State of one broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,6 +27,15 @@ pub struct Status {
     pub uptime_s: u64,
     /// True while the broker leaves.
     pub lame_duck: bool,
+    /// Its problems, the worst first. A broker before release 0.9.0 has no such list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
+    /// Number of further problems. Absent without that list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems_omitted: Option<usize>,
+    /// At a controller, the numbers of brokers by their states. Absent in a report for one tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<Summary>,
     /// Bundle in force.
     pub bundle: BundleStatus,
     /// Refused files, and a bundle that cannot be stored. The broker tries them again. Empty in a report for one tenant.

@@ -1,87 +1,83 @@
 //! Builds the report for `glocal status`: the state of the whole broker.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use glocal_core::access::bundle::{Bundle, BundleState, Revocation};
+use glocal_core::access::bundle::{Bundle, Revocation};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
+use glocal_core::limits::STATUS_PROBLEMS_MAX;
 use glocal_core::name::{Class, SiteName, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::hex;
-use glocal_store::{CellStatus, Role};
-use glocal_stream::home::Survey;
-use glocal_stream::keeper::CopyState;
+use glocal_stream::keeper::{CopyReport, CopyState, Receiver};
 
-use super::sites;
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
-use crate::net::tunnel::congestion_advice;
-use crate::ops::outlook::outlook;
+use crate::controller::health::Reason;
+use crate::ops::problems::facts::{Owner, Store};
+use crate::ops::problems::look::{Look, Patience, look};
 use crate::ops::protocol::edges::Bridge;
 use crate::ops::protocol::status::{
-    BundleStatus, Cell, ClassCounts, EdgeSummary, RefusedBundle, Revoked, Scope, Status, TenantStatus, WaitingCopy,
+    BundleStatus, ClassCounts, EdgeSummary, Revoked, Scope, Status, TenantStatus, WaitingCopy,
 };
-use crate::os::last_backup::LastBackup;
-use crate::reload::awaited;
-use crate::streams::shortages::Shortage;
-use crate::trust::unix_now;
 
-/// Time for which a report waits for the task of the home. It is well below the deadline of the request.
-const HOME_TIMEOUT: Duration = Duration::from_secs(1);
-
-pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Status {
+/// Returns the report, or `None` while the broker ends.
+pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Option<Status> {
     let one = permit.tenant();
-    let only = one.map(|tenant| tenant.id());
     let inspection = context.control.inspect().await;
-    let survey = async { tokio::time::timeout(HOME_TIMEOUT, context.streams.survey()).await.ok().flatten() };
-    let (refused_streams, outlook, survey) =
-        tokio::join!(refused_streams(context, only), outlook(context, only), survey);
+    let Look { facts, mut findings, .. } = look(context, one.cloned(), Patience::Short).await?;
     let trust = context.trust();
     let tenants = permitted(context, permit);
     let memory = context.shared.tenants().memory().clone();
-    let store = context.streams.store();
     let count = |counts: &[(String, usize)], id: &str| counts.iter().find(|(t, _)| t == id).map_or(0, |(_, n)| *n);
     let reports = tenants.iter().filter_map(|tenant| {
         let id = tenant.id().as_str();
         tenant_status(tenant, count(&inspection.remote_filters, id), count(&inspection.present, id))
     });
-    Status {
+    let revocations = Some(revocations(trust.bundle(), |tenant| one.is_none_or(|one| one.id() == tenant)));
+    // Commands act on these figures, so an earlier answer of the store must not stand in.
+    let fresh = Some(&facts.store).filter(|store| store.silent_ms.is_none());
+    let problems_omitted = findings.problems.len().saturating_sub(STATUS_PROBLEMS_MAX);
+    findings.problems.truncate(STATUS_PROBLEMS_MAX);
+    Some(Status {
         node: context.shared.node.to_string(),
         role: context.config().role.as_str().to_owned(),
         fabric: trust.bundle().head().fabric.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         incarnation: context.shared.incarnation(),
-        uptime_s: context.clock.now().as_millis() / 1000,
+        uptime_s: facts.uptime_ms / 1000,
         lame_duck: context.lame_duck.is_cancelled(),
-        bundle: bundle_status(context, trust.bundle(), only),
-        pending: if one.is_none() { context.reloader.pending.texts() } else { Vec::new() },
-        certificate: trust.identity_remark(unix_now()),
-        enrolment: if one.is_none() { context.controller.enrolment.warnings() } else { Vec::new() },
-        duplicates: if one.is_none() { context.bridges.duplicates.texts(context.clock.now()) } else { Vec::new() },
+        problems: Some(findings.problems),
+        problems_omitted: Some(problems_omitted),
+        summary: findings.summary,
+        pending: facts.texts(&[Reason::FileRefused]),
+        enrolment: facts.texts(&[Reason::Enrolment, Reason::Rekey, Reason::RootKey]),
+        duplicates: facts.texts(&[Reason::Duplicate]),
+        refused_streams: facts.texts(&[Reason::StreamsRefused]),
+        stream_warnings: facts.texts(&[Reason::StreamsMissing]),
+        left_streams: facts.texts(&[Reason::StreamsLeft]),
+        dropping_queues: facts.texts(&[Reason::QueueDrops]),
+        session_shortages: facts.texts(&[Reason::SessionRoom]),
+        site_gaps: facts.texts(&[Reason::SiteGap]),
+        expected_streams: facts.texts(&[Reason::StreamExpected]),
+        awaits_restart: facts.texts(&[Reason::RestartAwaited]),
+        system_advice: facts.texts(&[Reason::System]),
+        device_advice: facts.texts(&[Reason::FarTopics]),
+        failing_devices: facts.texts(&[Reason::DeviceFailing]),
+        drained_sites: fresh.map(drained_sites).unwrap_or_default(),
+        waiting_copies: fresh.map(waiting_copies),
+        bundle: BundleStatus { revocations, ..facts.bundle? },
+        certificate: facts.certificate.map(|certificate| certificate.remark),
         settling: context.controller.enrolment.is_settling(),
-        refused_streams,
-        stream_warnings: context.streams.warnings(&trust, only),
-        store_failed: store.has_failed(),
-        disk_full: store.is_full(),
-        cell: store.cell_status().as_ref().map(cell),
-        left_streams: context.streams.left.warnings(&trust, only),
-        damaged_rows: survey.as_ref().map(|survey| survey.damaged).filter(|rows| *rows > 0 && one.is_none()),
-        dropping_queues: survey.as_ref().map(|survey| dropping_queues(context, survey, only)).unwrap_or_default(),
-        session_shortages: survey.as_ref().map(|survey| session_shortages(context, survey, only)).unwrap_or_default(),
-        site_gaps: survey.as_ref().map(|survey| sites::gaps(context, survey, only)).unwrap_or_default(),
-        expected_streams: survey.as_ref().map(|survey| sites::expected(context, survey, only)).unwrap_or_default(),
-        drained_sites: survey.as_ref().map(|survey| sites::drained(context, survey, only)).unwrap_or_default(),
-        awaits_restart: awaits_restart(context, trust.bundle()).into_iter().collect(),
-        waiting_copies: survey.map(|survey| waiting_copies(context, survey, only)),
-        backup: one.is_none().then(|| LastBackup::read(&context.config().state_dir, unix_now())),
-        brokers: if one.is_none() { context.controller.brokers.list(context.clock.now()) } else { Vec::new() },
-        outlook,
-        system_advice: system_advice(context),
-        device_advice: tenants.iter().filter_map(|tenant| device_advice(context, tenant)).collect(),
-        failing_devices: context.clients.relapses.lines(only, context.clock.now()),
-        ending_certificates: context.ending_certificates(one.map(|tenant| tenant.key())),
+        store_failed: facts.store.has_failed,
+        disk_full: facts.store.is_disk_full,
+        cell: facts.store.cell,
+        damaged_rows: facts.store.damaged_rows,
+        outlook: facts.store.outlook,
+        backup: facts.backup,
+        brokers: facts.brokers,
+        ending_certificates: facts.clients.ending,
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.clients.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
@@ -90,132 +86,30 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         subscriptions: inspection.subscriptions,
         edges: edge_summaries(context, &tenants),
         tenants: reports.collect(),
-    }
-}
-
-pub(in crate::ops) fn cell(status: &CellStatus) -> Cell {
-    let term = if let Role::Active { term } = status.role { Some(term) } else { None };
-    Cell {
-        role: if term.is_some() { "active" } else { "standby" }.to_owned(),
-        term,
-        active: status.active.clone(),
-        answers: status.may_answer,
-        spare: status.is_spare,
-        takeovers: status.takeovers,
-        summary: status.to_string(),
-        problem: status.problem.clone(),
-    }
-}
-
-/// Returns a line if the bundle has a setting that the broker has read only at its start.
-pub(in crate::ops) fn awaits_restart(context: &Context, bundle: &Bundle) -> Option<String> {
-    let (planned, used) = (bundle.head().max_payload_bytes, context.shared.max_payload_bytes);
-    (planned != used)
-        .then(|| format!("max_payload is {planned} in the plan, and {used} here until this broker restarts"))
-}
-
-fn system_advice(context: &Context) -> Vec<String> {
-    let mut lines = if context.bridges.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
-    lines.extend(context.streams.store().priority_error().map(|error| {
-        format!(
-            "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system call \
-             setpriority, in a unit of systemd with SystemCallFilter=setpriority, and restart the broker"
-        )
-    }));
-    lines
-}
-
-fn device_advice(context: &Context, tenant: &Tenant) -> Option<String> {
-    let site = tenant.section().store_at(&context.shared.node)?.site?.clone();
-    let subjects = Vec::from_iter(context.shared.far_topics.subjects(tenant)).join(", ");
-    (!subjects.is_empty()).then(|| {
-        format!(
-            "devices of {} publish to {subjects}, which only the home stores: a cut refuses these messages, and in MQTT 3.1.1 all \
-             later ones wait; 'glocal stream create NAME --at-sites --update' stores them at the site {site}, too",
-            tenant.id()
-        )
     })
 }
 
-fn dropping_queues(context: &Context, survey: &Survey, only: Option<&TenantId>) -> Vec<String> {
-    let tenants = context.shared.tenants();
-    let line = |(key, store, dropped)| {
-        let tenant = tenants.by_key(key).filter(|tenant| only.is_none_or(|only| only == tenant.id()))?.id();
-        Some(format!(
-            "the queue of {tenant} for the store '{store}' drops acknowledged MQTT messages, {dropped} so far; restore the link, or raise \
-             queues_percent or the store's stream_bytes in the plan"
-        ))
-    };
-    context.ops.dropping.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
-}
-
-fn session_shortages(context: &Context, survey: &Survey, only: Option<&TenantId>) -> Vec<String> {
-    let tenants = context.shared.tenants();
-    let line = |shortage: Shortage| {
-        let tenant = tenants.by_key(shortage.tenant)?.id();
-        let is_shown = only.is_none_or(|only| only == tenant);
-        is_shown.then(|| format!("{}; {}", shortage.title(tenant.as_str()), shortage.remedy(tenant.as_str())))
-    };
-    context.streams.shortages.review(&survey.mqtt, context.clock.now()).into_iter().filter_map(line).collect()
-}
-
-fn waiting_copies(context: &Context, survey: Survey, only: Option<&TenantId>) -> Vec<WaitingCopy> {
-    let tenants = context.shared.tenants();
-    let waiting =
-        survey.copies.into_iter().filter(|(_, copy)| !matches!(copy.state, CopyState::Current | CopyState::Quiet));
-    let shown = waiting.filter_map(|(key, copy)| {
-        let tenant = tenants.by_key(key).filter(|tenant| only.is_none_or(|only| only == tenant.id()))?;
-        Some(WaitingCopy {
-            tenant: tenant.id().to_string(),
-            stream: copy.stream,
-            origin: copy.origin,
-            site: SiteName::store_name(copy.site.as_ref()).to_owned(),
-            state: copy.state.code().to_owned(),
-            cause: copy.error,
-            lag: copy.lag,
-        })
+fn drained_sites(store: &Store) -> Vec<String> {
+    let peers = store.owned(&store.survey.mqtt).flat_map(|(owner, of)| of.peers.iter().map(move |peer| (owner, peer)));
+    let drained = peers.filter(|(_, peer)| peer.is_drained).filter_map(|(owner, peer)| match &peer.receiver {
+        Receiver::Store(Some(site)) => Some(format!("{}/{site}", owner.tenant)),
+        Receiver::Store(None) | Receiver::Client(_) => None,
     });
-    shown.collect()
+    drained.collect()
 }
 
-async fn refused_streams(context: &Context, only: Option<&TenantId>) -> Vec<String> {
-    let refusals = tokio::time::timeout(HOME_TIMEOUT, context.streams.refusals()).await.unwrap_or_default();
-    let shown = refusals.iter().filter(|refusal| only.is_none() || refusal.tenant.as_ref() == only);
-    shown.map(ToString::to_string).collect()
-}
-
-fn bundle_status(context: &Context, bundle: &Bundle, only: Option<&TenantId>) -> BundleStatus {
-    let head = bundle.head();
-    let is_shown = |tenant: &TenantId| only.is_none_or(|only| only == tenant);
-    let state = match bundle.state(unix_now()) {
-        BundleState::Fresh => "fresh",
-        BundleState::Ageing => "ageing",
-        BundleState::Grace => "grace",
-        BundleState::Dead => "dead",
+fn waiting_copies(store: &Store) -> Vec<WaitingCopy> {
+    let describe = |(owner, copy): (&Owner, &CopyReport)| WaitingCopy {
+        tenant: owner.tenant.clone(),
+        stream: copy.stream.clone(),
+        origin: copy.origin.clone(),
+        site: SiteName::store_name(copy.site.as_ref()).to_owned(),
+        state: copy.state.code().to_owned(),
+        cause: copy.error.clone(),
+        lag: copy.lag,
     };
-    let awaited = awaited(context).into_iter().filter(|of| only.is_none_or(|only| only.as_str() == of.tenant));
-    let undone = context.reloader.undone_tenants().into_iter().filter(is_shown);
-    BundleStatus {
-        epoch: head.epoch,
-        version: head.version,
-        expires: head.expires.0,
-        state: state.to_owned(),
-        awaited: awaited.collect(),
-        refused: refused_bundles(context, only.is_some()),
-        undone: undone.map(|tenant| tenant.to_string()).collect(),
-        revocations: Some(revocations(bundle, is_shown)),
-    }
-}
-
-/// Returns the refused bundles. A report for one tenant has no details, because they can name other tenants.
-fn refused_bundles(context: &Context, is_for_one: bool) -> Vec<RefusedBundle> {
-    let mut refused = context.reloader.refusals.open();
-    if is_for_one {
-        for one in &mut refused {
-            one.detail.clear();
-        }
-    }
-    refused
+    let copies = store.owned(&store.survey.copies);
+    copies.filter(|(_, copy)| !matches!(copy.state, CopyState::Current | CopyState::Quiet)).map(describe).collect()
 }
 
 fn revocations(bundle: &Bundle, is_shown: impl Fn(&TenantId) -> bool) -> Vec<Revoked> {

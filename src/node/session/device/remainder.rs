@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
 
+use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{MQTT_PARKED_RESERVED_BYTES, MQTT_PARKED_SECONDS_MAX};
 use glocal_core::queue::session::SessionHandle;
@@ -130,6 +131,8 @@ impl Remainder {
         let Reservation::Connection(presence) = &self.reservation else { return };
         let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
         let Some(ticket) = self.context.clients.parking.enter(&presence.tenant, self.machine.principal()) else {
+            presence.tenant.counters().deny(Access::Read, Deny::Limit);
+            presence.tenant.note_refused(self.machine.principal(), Deny::Limit, false, now);
             if self.context.logs_connection(self.machine.principal()) {
                 tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
                     "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");

@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use glocal_core::limits::{PAGE_HISTORY_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::limits::{PROBLEM_RECENT_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 use glocal_core::time::Time;
 
 use crate::Now;
@@ -20,6 +20,10 @@ use crate::rows::Phase;
 pub struct Storage {
     /// Size of the stored messages.
     pub bytes: u64,
+    /// Size of the queues of MQTT sessions, which also counts for the quota.
+    pub queued_bytes: u64,
+    /// True if the quota has no room for a usual message.
+    pub is_out_of_room: bool,
     /// Number of streams.
     pub streams: u64,
     /// Number of consumers.
@@ -69,7 +73,7 @@ pub enum QueueState {
     Unused,
     /// It is paused on purpose.
     Paused,
-    /// It is not stuck, but has given a message up within [`PAGE_HISTORY_MS`].
+    /// It is not stuck, but has given a message up within [`PROBLEM_RECENT_MS`].
     GivingUp,
     /// Stuck: workers are there, but acknowledge nothing.
     Unacknowledged,
@@ -161,7 +165,17 @@ impl Keeper {
     pub(crate) fn survey(&mut self, now: Now) -> (Storage, Vec<Queue>) {
         let clock_ns = self.clock.ns_at(now.time).max(now.unix_ns);
         let Totals { bytes, streams, consumers, .. } = self.add_to(Totals::default());
-        let mut storage = Storage { bytes, streams, consumers, quota: self.quota, backlog: 0, stuck: 0 };
+        let (queued_bytes, is_out_of_room) = (self.queued_bytes(), self.is_out_of_room());
+        let mut storage = Storage {
+            bytes,
+            queued_bytes,
+            is_out_of_room,
+            streams,
+            consumers,
+            quota: self.quota,
+            backlog: 0,
+            stuck: 0,
+        };
         let mut found = Vec::with_capacity(self.catalog.consumers.len());
         for (id, consumer) in &mut self.catalog.consumers {
             let backlog = consumer.survey(now.time, clock_ns);
@@ -231,7 +245,7 @@ impl Consumer {
             QueueState::Paused
         } else if !config.is_durable() && self.is_idle() && self.pulls.queue.is_empty() {
             QueueState::Unused
-        } else if self.gave_up_at.is_some_and(|at| now < at.plus_millis(PAGE_HISTORY_MS)) {
+        } else if self.gave_up_at.is_some_and(|at| now < at.plus_millis(PROBLEM_RECENT_MS)) {
             QueueState::GivingUp
         } else {
             QueueState::Ok

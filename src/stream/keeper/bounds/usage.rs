@@ -3,6 +3,7 @@
 use glocal_core::jetstream::{API_LEVEL, ApiError};
 use glocal_core::mqtt::RETAIN_REQUEST;
 use glocal_core::mqtt::stored::Request;
+use glocal_core::outcome::Room;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -160,7 +161,8 @@ impl Keeper {
         if free.is_some_and(|free| self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, 2 * eighth)) {
             return Ok(());
         }
-        self.ledger.refuse(publisher);
+        let is_within_share = self.is_within_share(publisher, Resource::Publishes, bytes, 2 * eighth);
+        self.refuse_account(publisher, Room::StreamMemory, is_within_share);
         Err(error)
     }
 

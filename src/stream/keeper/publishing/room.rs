@@ -126,13 +126,22 @@ impl Keeper {
         self.check_shape(stream, &Shape::of(message), allowance)
     }
 
-    /// Checks the limits of the stream, of the tenant and of the disk.
+    /// Checks the limits of the stream, of the tenant and of the disk. Notes a refusal for the operator.
     pub(in crate::keeper) fn check_shape(
-        &self,
+        &mut self,
         stream_id: StreamId,
         message: &Shape,
         allowance: Allowance,
     ) -> Result<(), StepError> {
+        let result = self.check_limits(stream_id, message, allowance);
+        if let Err(StepError::Refused(error)) = &result {
+            self.note_no_room(stream_id, allowance.ahead.bytes + message.bytes, error);
+        }
+        result
+    }
+
+    #[inline]
+    fn check_limits(&self, stream_id: StreamId, message: &Shape, allowance: Allowance) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream_id)?.row.config;
         let content = message.content_bytes;
         if config.sealed {

@@ -1,6 +1,7 @@
 //! Connects the store of MQTT sessions to the ledger: it asks for memory, and derives the accounts from the sessions.
 
 use glocal_core::limits::MQTT_STEP_ITEMS_MAX;
+use glocal_core::outcome::Room;
 
 use super::clients::PACKET_ID_BYTES;
 use super::entry::Item;
@@ -47,7 +48,8 @@ impl Sessions {
             let Some(first) = unused.first_of(account).or_else(of_others).cloned() else { break };
             self.end_unused(keeper, first);
         }
-        keeper.ledger.refuse(account);
+        let is_within_share = keeper.is_within_share(account, Resource::Memory, bytes, keeper.memory_bytes_max);
+        keeper.refuse_account(account, Room::SessionMemory, is_within_share);
         false
     }
 

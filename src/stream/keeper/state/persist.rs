@@ -332,6 +332,7 @@ impl Keeper {
         self.agenda.wake(Owner::Tenant, Time::IMMEDIATELY);
         self.requests = old.requests;
         self.output.damaged = old.output.damaged;
+        self.refusals = old.refusals;
         self.lost = old.lost;
         // The failed commit may have had their messages.
         self.lost.unavailable += old.outbox.messages();

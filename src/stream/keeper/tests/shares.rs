@@ -551,3 +551,17 @@ proptest! {
         fleet.check();
     }
 }
+
+#[test]
+fn a_name_that_keeps_making_sessions_is_refused_above_its_share() {
+    let mut devices = small_stores(MqttTerms::default());
+    devices.add("press", HOME);
+    for _ in 0..300 {
+        let session = devices.add_session("greedy", HOME);
+        devices.disconnect(session);
+    }
+    let home = &mut devices.stores.homes[HOME];
+    let refusals = home.keeper.survey_refusals(home.now().time);
+    let found: Vec<_> = refusals.iter().map(|refusal| (refusal.room, refusal.is_within_share)).collect();
+    assert_eq!(found, [(glocal_core::outcome::Room::SessionMemory, false)]);
+}

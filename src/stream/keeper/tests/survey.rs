@@ -1,6 +1,6 @@
 //! Surveys: when a queue counts as stuck, and why.
 
-use glocal_core::limits::{PAGE_HISTORY_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::limits::{PROBLEM_RECENT_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 
 use super::queues::queue;
 use super::*;
@@ -70,7 +70,7 @@ fn dead_letters_count_after_they_have_moved_and_need_attention_for_a_while() {
     assert_eq!(state_after(&mut home, 1), QueueState::GivingUp);
     let backlog = home.keeper.survey(home.now()).1[0].backlog;
     assert_eq!((backlog.dead, backlog.messages()), (1, 0));
-    assert_eq!(state_after(&mut home, PAGE_HISTORY_MS), QueueState::Ok);
+    assert_eq!(state_after(&mut home, PROBLEM_RECENT_MS), QueueState::Ok);
 }
 
 #[test]

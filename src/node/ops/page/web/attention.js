@@ -13,22 +13,30 @@ const YEAR_S = 365 * 86400;
  * @param {State["attention"]} attention
  * @param {number} uptime Seconds since the broker's start.
  */
-export function problemList({ problems, omitted }, uptime) {
-  if (problems.length === 0) {
-    const isEarly = uptime < EARLY_S;
-    const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
-    const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, copies, quotas and certificates are in order.";
-    const checked = `${state} Nothing was lost or refused ${span}.`;
-    const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
-    return html("section", { id: "attention", class: "card calm" }, html("h2", {}, title), html("p", {}, checked));
-  }
-  const more = omitted > 0 && html("span", { class: "quiet" }, `The largest of each kind. ${count(omitted)} more are not listed.`);
-  return html(
-    "section",
-    { id: "attention", class: "card" },
-    html("div", { class: "heading" }, html("h2", {}, "Needs attention"), more),
-    html("ul", { class: "problems" }, ...problems.map(problem)),
-  );
+export function problemList({ summary, problems, omitted, notes, notes_omitted }, uptime) {
+  const fabric = summary !== null && html("span", { id: "summary" }, summary);
+  const noted = notes.length > 0 && listOf("Needs no action", notes, notes_omitted);
+  if (problems.length > 0) return html("section", { id: "attention", class: "card" }, listOf("Needs attention", problems, omitted, fabric), noted);
+
+  const isEarly = uptime < EARLY_S;
+  const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
+  const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, copies, quotas and certificates are in order.";
+  const checked = `${state} No owed message was lost, and no allowed work was refused ${span}.`;
+  const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
+  const calm = html("div", { class: "heading" }, html("h2", {}, title), fabric);
+  return html("section", { id: "attention", class: "card calm" }, calm, html("p", {}, checked), noted);
+}
+
+/**
+ * @param {string} title
+ * @param {Problem[]} problems
+ * @param {number} omitted
+ * @param {Element | false} remark
+ */
+function listOf(title, problems, omitted, remark = false) {
+  const more = omitted > 0 && html("span", { class: "quiet" }, `${count(omitted)} more are not listed.`);
+  const heading = html("div", { class: "heading" }, html("h2", {}, title), remark, more);
+  return html("div", { class: "listing" }, heading, html("ul", { class: "problems" }, ...problems.map(problem)));
 }
 
 /** @param {Problem} problem */

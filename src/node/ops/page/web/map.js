@@ -6,6 +6,11 @@ import { NAME_MAX, pictureOf } from "./picture.js";
 
 /** @typedef {import("./picture.js").Box} Box */
 
+const TROUBLES = [
+  { kind: "lost", sign: "✕ ", words: ", cannot be reached" },
+  { kind: "critical", sign: "! ", words: ", has a critical problem" },
+];
+
 /**
  * @param {Fabric} fabric
  * @param {string} own Name of this broker.
@@ -18,6 +23,7 @@ export function mapCard(fabric, own, find, width) {
   const wanted = find.toLowerCase();
   const isFound = (/** @type {string[]} */ ...names) => wanted !== "" && names.some((name) => name.toLowerCase().includes(wanted));
   const reachable = new Set(fabric.brokers.filter((broker) => broker.reachable).map((broker) => broker.name));
+  const critical = new Set(fabric.brokers.filter((broker) => broker.is_critical).map((broker) => broker.name));
 
   // Failures are drawn last, so that nothing covers them.
   const edges = fabric.edges.toSorted((one, other) => Number(one.state !== "up") - Number(other.state !== "up")).map((edge) => {
@@ -25,7 +31,8 @@ export function mapCard(fabric, own, find, width) {
     return one && other ? drawEdge(edge, picture.wire(one, other), isFound(edge.name, ...edge.ends)) : null;
   });
   const brokers = picture.boxes.map((box) => {
-    const classes = ["broker", box.name === own && "own", !reachable.has(box.name) && "lost", isFound(box.name) && "found"];
+    const trouble = reachable.has(box.name) ? critical.has(box.name) && "critical" : "lost";
+    const classes = ["broker", box.name === own && "own", trouble, isFound(box.name) && "found"];
     return drawBroker(box, picture.size.box, classes.filter((name) => name !== false));
   });
 
@@ -70,8 +77,8 @@ function drawEdge({ name, state, bytes_per_s }, { path, label }, isFound) {
  * @param {string[]} classes
  */
 function drawBroker({ name, x, y, half }, height, classes) {
-  const isLost = classes.includes("lost");
-  const label = isLost ? `${name}, cannot be reached` : name;
+  const { sign, words } = TROUBLES.find(({ kind }) => classes.includes(kind)) ?? { sign: "", words: "" };
+  const label = name + words;
   // The map is one stop of the Tab key. Arrow keys move within it.
   const tabindex = classes.includes("own") ? 0 : -1;
   return svg(
@@ -79,7 +86,7 @@ function drawBroker({ name, x, y, half }, height, classes) {
     { class: classes.join(" "), role: "link", tabindex, "aria-label": label, "data-broker": name },
     svg("title", {}, label),
     svg("rect", { x: x - half, y: y - height / 2, width: 2 * half, height, rx: height / 4 }),
-    svg("text", { x, y }, isLost ? `✕ ${cut(name)}` : cut(name)),
+    svg("text", { x, y }, sign + cut(name)),
   );
 }
 

@@ -3,7 +3,7 @@
 interface State {
   refresh_ms: number;
   broker: Broker;
-  attention: { problems: Problem[]; omitted: number };
+  attention: { summary: string | null; problems: Problem[]; omitted: number; notes: Problem[]; notes_omitted: number };
   charts: Record<"tenants" | "drops" | "sessions" | "agents" | "queues", Chart>;
   map: Fabric | null;
   table: Table | null;
@@ -44,7 +44,7 @@ interface Outlook {
 }
 
 interface Problem {
-  level: "critical" | "warning";
+  level: "critical" | "warning" | "note";
   title: string;
   cause: string;
   command: string;
@@ -61,7 +61,7 @@ interface Chart {
 }
 
 interface Fabric {
-  brokers: { name: string; reachable: boolean }[];
+  brokers: { name: string; reachable: boolean; is_critical: boolean }[];
   edges: Edge[];
 }
 

@@ -92,6 +92,8 @@ pub struct CopyReport {
     pub site: Option<SiteName>,
     /// True for a mirror.
     pub is_mirror: bool,
+    /// True if its stream exists at every site.
+    pub is_at_sites: bool,
     /// State.
     pub state: CopyState,
     /// Cause of a state that is not healthy.
@@ -257,6 +259,7 @@ impl Keeper {
                 origin: plan.origin.name.clone(),
                 site,
                 is_mirror: plan.mode != Mode::Source,
+                is_at_sites: stream.row.config.is_at_sites(),
                 state,
                 error: fault.map(|fault| fault.error.description.clone()),
                 lag: source.lag,

@@ -1,0 +1,112 @@
+#!/usr/bin/env bash
+# The controller's status and page name each site that is cut off or full on their first screens, and 'status --check' follows.
+set -euo pipefail
+# shellcheck source=run/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+# shellcheck source=run/lib/join.sh
+source "$REPO/run/lib/join.sh"
+
+usage() {
+    cat <<'END'
+usage: run/tests/status_test.sh [--short]
+
+Runs 100 sites, of which seven are cut off, and one with a metered edge is full (10 min).
+
+  --short   runs three sites, of which one is cut off, and does not wait until it is silent
+
+With EARLIER_BIN, a broker of that release reports to this controller, and one of this release to a controller of that release.
+END
+}
+
+case $* in
+    '') SITES=100 CUT=7 ;;
+    --short) SITES=3 CUT=1 ;;
+    -h | --help) usage && exit 0 ;;
+    *) usage >&2 && exit 2 ;;
+esac
+# A refused client must show at the controller within this time.
+REPORT_SECONDS_MAX=120
+
+temporary_hosts status
+BROWSER=$REPO/tests/clients/browser
+"$BROWSER/install.sh" >/dev/null
+CHROMIUM=$(command -v chromium || command -v chromium-browser || command -v google-chrome)
+FULL=full/full
+LOST=()
+for ((site = 1; site <= CUT; site++)); do LOST+=("s$site/b$site"); done
+
+# A frozen broker sends nothing and answers nothing, as one behind a cut.
+signal_lost() {
+    local broker
+    for broker in "${LOST[@]}"; do kill "-$1" "$(<"$(broker_file "${broker#*/}")")" || true; done
+}
+
+# begins_with LINE: the first line of the controller's status.
+begins_with() { same "$(on hq status | sed -n 1p)" "$1"; }
+
+# first_screen_names BROKER…: each is in a critical line among the first 25.
+first_screen_names() {
+    local broker lines
+    lines=$(on hq status | sed -n '1,25{/^critical: /p}')
+    say "$lines"
+    for broker in "$@"; do grep -qE -- "$broker([ ,;.]|$)" <<<"$lines" || return 1; done
+}
+
+# put_at_full STREAM BYTES: a client of that site stores a message there.
+put_at_full() { head -c "$2" /dev/zero | on press stream put "$1" --server "127.0.0.1:$(node_key full broker_port)"; }
+
+fill() {
+    while put_at_full files 30000; do :; done
+    ! put_at_full readings 30000
+}
+
+must 'the controller starts' start_controller acme
+must 'a metered site joins' join_broker $FULL acme --site --metered --stream-bytes 100KiB
+for ((site = 1; site < SITES; site++)); do must "site $site joins" join_broker "s$site/b$site" acme --site; done
+must 'a client joins' join_agent acme/full/press press
+must 'all sites get a stream' on hq stream create readings --at-sites --wait
+must 'the metered site gets a second one' on hq stream create files --site full
+ALL=$((SITES + 1))
+check 'all brokers are ok' eventually 120 begins_with "$ALL brokers: $ALL ok"
+check 'the check passes' eventually 20 on hq status --check
+
+must 'the second stream fills the quota of that site' fill
+began=$SECONDS
+check 'the controller names the site' eventually $REPORT_SECONDS_MAX first_screen_names $FULL
+say "      after $((SECONDS - began)) s"
+check 'the check fails, and names the client' fails_with "$FULL reports: site full of acme refuses messages of readings, for full/press" on hq status --check
+
+trap 'signal_lost CONT; end_hosts' EXIT
+signal_lost STOP
+check 'the first 25 lines name the lost sites and the full one' eventually $REPORT_SECONDS_MAX first_screen_names "${LOST[@]}" $FULL
+if [ "$SITES" -gt 3 ]; then
+    check 'the lost sites become silent, and no other site suffers' eventually 180 begins_with "$ALL brokers: $((ALL - CUT - 1)) ok, $CUT silent, 1 critical"
+    check 'the first 25 lines still name all' first_screen_names "${LOST[@]}" $FULL
+    check 'healthy brokers are only counted' same "$(on hq status | grep -c 's50/b50')" 0
+    check '--all lists them' same "$(on hq status --all | grep -c '^s50/b50.ok')" 1
+    on hq status | sed -n '1,25s/^/      /p'
+else
+    check 'a site without a bridge is not ok' fails_with "^${LOST[0]}.(cut-off|silent)" on hq status --check
+fi
+checks node "$BROWSER/first-screen.js" --binary "$MESH_BIN" --state "$(state_of hq)" --executable "$CHROMIUM" --directory "$MESH_DIR" \
+    --lost "${LOST[*]}" --full $FULL
+
+signal_lost CONT
+must 'the second stream is purged' eventually 20 on hq stream purge files --site full --yes
+check 'the check passes again' eventually 180 on hq status --check
+
+if [ -n "${EARLIER_BIN:-}" ]; then
+    # reports HOST PATTERN: the controller's JSON has this problem of that host's broker.
+    reports() { on hq status --json | jq -e --arg name "/$1" --arg text "$2" '.brokers[] | select(.broker | endswith($name)) | any(.problems[]; .text | test($text))'; }
+    token=$(broker_token barge/old acme)
+    MESH_BIN=$EARLIER_BIN must 'a broker of the earlier release joins' start_broker old join "$token"
+    say 'no_such_key = 1' >>"$(state_of old)/node.toml"
+    check 'its problem reaches this controller' eventually 60 reports old no_such_key
+    check 'and this command line finds it in its status' grep '^warning: refused, and tried again' <<<"$(on old status)"
+    must 'the site is filled again' fill
+    stop_broker hq
+    MESH_BIN=$EARLIER_BIN must 'the controller goes back to the earlier release' start_broker hq
+    check 'it takes the report of a site of this release' eventually 120 reports full 'refuses messages of readings'
+    check 'and this command line fails its check' fails_with "$FULL reports: site full" on hq status --check
+fi
+summary

@@ -1,0 +1,146 @@
+//! Catalogue of the reasons for which a broker has a problem. Equal reasons of many brokers are one entry at the controller.
+
+use serde::{Deserialize, Serialize};
+
+use super::Kind;
+
+macro_rules! catalogue {
+    ($($(#[$doc:meta])+ $variant:ident in $kind:ident;)*) => {
+        /// Reason for a problem. Its word in JSON is its name in kebab case.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(rename_all = "kebab-case")]
+        pub enum Reason {
+            $($(#[$doc])+ $variant,)*
+            /// A reason of a later release, or a report of a release before 0.9.0.
+            #[default]
+            #[serde(other)]
+            Unknown,
+        }
+
+        impl Reason {
+            /// Returns the subject of the reason.
+            #[must_use]
+            pub const fn kind(self) -> Kind {
+                match self {
+                    $(Self::$variant => Kind::$kind,)*
+                    Self::Unknown => Kind::Other,
+                }
+            }
+        }
+    };
+}
+
+catalogue! {
+    /// A broker has stopped calling its controller.
+    BrokerSilent in Broker;
+    /// No path of working edges leads to a broker.
+    BrokerCutOff in Broker;
+    /// A broker has not reported since the controller's start.
+    BrokerAwaited in Broker;
+    /// A broker has more problems than its report lists.
+    ReportCut in Broker;
+    /// Two running brokers have one name.
+    Duplicate in Duplicate;
+    /// An edge is down.
+    EdgeDown in Edge;
+    /// The connection of a tenant on a dedicated edge is down.
+    ConnectionDown in Edge;
+    /// Messages wait for an edge.
+    EdgeFull in Edge;
+    /// A neighbour has broken the protocol.
+    BridgeFault in Edge;
+    /// A site does not reach its tenant's home.
+    HomeCutOff in Edge;
+    /// The broker's certificate ends soon, or is not valid.
+    OwnCertificate in Certificate;
+    /// The bundle ends soon, or has expired.
+    BundleEnds in Bundle;
+    /// A bundle was refused.
+    BundleRefused in Bundle;
+    /// A tenant's new rules have not arrived.
+    RulesAwaited in Bundle;
+    /// The bundle lacks changes of a tenant's administrators.
+    RulesUndone in Bundle;
+    /// A setting of the bundle needs a restart.
+    RestartAwaited in Bundle;
+    /// A file is not in force.
+    FileRefused in File;
+    /// The time of the last backup cannot be read.
+    BackupUnknown in File;
+    /// Enrolment, renewal or the contact to the controller fails.
+    Enrolment in Enrolment;
+    /// A rekey is not finished.
+    Rekey in Enrolment;
+    /// The root's key is on the controller's machine.
+    RootKey in Enrolment;
+    /// The operating system refuses something that makes the broker faster.
+    System in System;
+    /// The broker's memory is nearly full.
+    MemoryLow in System;
+    /// The broker has nearly all sessions that it can have.
+    SessionsLow in System;
+    /// The broker cannot serve the streams of its cell.
+    CellNotReady in Cell;
+    /// The disk is full.
+    DiskFull in Disk;
+    /// The disk lasts less than a day.
+    DiskLow in Disk;
+    /// A tenant's quota is full.
+    QuotaFull in Disk;
+    /// A tenant's quota is nearly used, or lasts less than a day.
+    QuotaLow in Disk;
+    /// The store's task does not answer.
+    StoreSilent in Store;
+    /// The store's files cannot be used.
+    StoreFailed in Store;
+    /// The store has met damaged rows.
+    StoreDamaged in Store;
+    /// Commits have failed.
+    CommitsFailed in Store;
+    /// The store refuses all streams of a tenant.
+    StreamsRefused in Store;
+    /// Stored messages are missing.
+    StreamsMissing in Store;
+    /// The store has streams that it no longer serves.
+    StreamsLeft in Store;
+    /// A site lacks a stream that its home collects.
+    StreamExpected in Store;
+    /// A tenant has all streams or consumers that it may have.
+    CountFull in Store;
+    /// The store has no memory or no room for retained messages, for clients within their shares.
+    NoRoom in Store;
+    /// A consumer finishes no messages.
+    QueueStuck in Consumer;
+    /// A consumer gives messages up.
+    DeadLetters in Consumer;
+    /// The queue for another store drops acknowledged MQTT messages.
+    QueueDrops in Queue;
+    /// A source or a mirror has stopped.
+    CopyStopped in Copy;
+    /// A source or a mirror has missed messages.
+    CopyMissed in Copy;
+    /// A home and a site disagree about a stream.
+    SiteGap in Copy;
+    /// Certificates of clients end soon.
+    CertificatesEnd in Clients;
+    /// Certificates of clients have ended.
+    CertificatesEnded in Clients;
+    /// A limit of stored MQTT sessions is nearly used, or a client is above its share of it.
+    SessionRoom in Clients;
+    /// A stream refuses messages at a limit of its own.
+    StreamFull in Clients;
+    /// A client is above its share, or above a limit that its owner has set.
+    ClientLimit in Clients;
+    /// Clients within their shares get no connection.
+    ConnectionsRefused in Clients;
+    /// A tenant has nearly used its memory, or all its sessions.
+    TenantLow in Clients;
+    /// Devices at a site publish for a stream that only the home has.
+    FarTopics in Clients;
+    /// A device loses its connection again and again.
+    DeviceFailing in Clients;
+    /// Messages were dropped.
+    Dropped in Messages;
+    /// Operations or handshakes were refused.
+    Refused in Messages;
+}

@@ -1,0 +1,193 @@
+//! Finds the problems of the other brokers at the *controller*, to which they report. Equal problems of many brokers are one entry.
+//!
+//! A broker's own words appear only in a cause and under its own name, never in a command.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use glocal_core::outcome::ClientNames;
+
+use super::facts::{Facts, Standing};
+use super::mesh::explain;
+use super::problem::{Level, Problem, Step, counted};
+use crate::controller::brokers::{BrokerState, BrokerStatus};
+use crate::controller::health::{self, Reason};
+use crate::ops::protocol::problems::Summary;
+
+/// Reported problems that share one entry.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Likeness<'r> {
+    is_critical: bool,
+    is_of_silent: bool,
+    reason: Reason,
+    tenant: Option<&'r str>,
+    /// The text, if the reason is not known.
+    text: Option<&'r str>,
+    /// Number of earlier problems of the same broker that are alike.
+    position: usize,
+}
+
+pub(super) fn find(facts: &Facts) -> Vec<Problem> {
+    let all =
+        |is_wanted: &dyn Fn(&BrokerStatus) -> bool| Vec::from_iter(facts.brokers.iter().filter(|of| is_wanted(of)));
+    let is_lost = |of: &BrokerStatus| facts.mesh.lost.contains(&of.broker) && !facts.is_starting();
+    let mut found = Vec::new();
+    found.extend(silent(&all(&|of| of.state == BrokerState::Silent)));
+    found.extend(cut_off(
+        facts,
+        &all(&|of| of.state == BrokerState::CutOff || (of.state == BrokerState::Awaited && is_lost(of))),
+    ));
+    found.extend(awaited(facts, &all(&|of| of.state == BrokerState::Awaited && !is_lost(of))));
+    found.extend(reported(&facts.brokers));
+    found.extend(cut_reports(&all(&|of| of.omitted > 0)));
+    found
+}
+
+fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
+    let first = brokers.first()?;
+    let cause = "It has stopped calling this controller, so its state is not known, and it may miss changes. Does it run? \
+                 Can it reach the controller's port?";
+    let problem = entry(brokers, Level::Critical, Reason::BrokerSilent, ["is silent", "are silent"], cause);
+    let since_s = brokers.iter().map(|of| of.last_call_s).min().flatten();
+    let since = since_s.map_or_else(|| "since its start".to_owned(), |s| format!("for {}", span(s)));
+    let text = match brokers {
+        [_] => format!("{} is silent: it has not called this controller {since}", first.broker),
+        _ => format!("{}; they have not called this controller {since}", problem.title),
+    };
+    Some(problem.text(text + "; run 'glocal status' there").since(since_s))
+}
+
+/// Returns a duration of some minutes or more in words.
+fn span(seconds: u64) -> String {
+    match seconds {
+        ..7_200 => counted(seconds / 60, "minute"),
+        7_200..172_800 => counted(seconds / 3_600, "hour"),
+        _ => counted(seconds / 86_400, "day"),
+    }
+}
+
+fn cut_off(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
+    let first = &brokers.first()?.broker;
+    let edge = facts.mesh.own_edges.iter().find(|edge| edge.peer == *first).filter(|_| brokers.len() == 1);
+    let detail = edge.and_then(|edge| edge.outage.as_ref()).map(|outage| explain(facts, outage));
+    let detail = detail.as_deref().unwrap_or("'glocal edges' shows the cause.");
+    let cause = format!("No path of working edges leads there, so messages wait or are refused. {detail}");
+    let problem = entry(brokers, Level::Critical, Reason::BrokerCutOff, ["is cut off", "are cut off"], &cause);
+    Some(Problem { command: facts.ask("edges").command, place: None, ..problem })
+}
+
+fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
+    brokers.first()?;
+    let cause = "The state there is not known yet. This ends within seconds after a start.";
+    let problem =
+        entry(brokers, Level::Warning, Reason::BrokerAwaited, ["has not reported yet", "have not reported yet"], cause);
+    Some(Problem { command: facts.ask("status").command, place: None, ..problem })
+}
+
+fn cut_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
+    brokers.first()?;
+    let omitted: u64 = brokers.iter().map(|of| u64::from(of.omitted)).sum();
+    let [one, many] = ["reports", "report"].map(|verb| format!("{verb} {omitted} more"));
+    let cause = "A report has only the worst problems. Run 'glocal status' there.";
+    Some(entry(brokers, Level::Warning, Reason::ReportCut, [&one, &many], cause))
+}
+
+fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
+    let mut entries = BTreeMap::<Likeness<'_>, (&health::Problem, Vec<&BrokerStatus>)>::new();
+    for of in brokers {
+        for problem in &of.problems {
+            let mut likeness = Likeness {
+                is_critical: problem.critical,
+                is_of_silent: of.state == BrokerState::Silent,
+                reason: problem.reason,
+                tenant: problem.tenant.as_deref(),
+                text: (problem.reason == Reason::Unknown).then_some(&problem.text),
+                position: 0,
+            };
+            let has_broker =
+                |known: &(_, Vec<&BrokerStatus>)| known.1.last().is_some_and(|last| last.broker == of.broker);
+            while entries.get(&likeness).is_some_and(has_broker) {
+                likeness.position += 1;
+            }
+            entries.entry(likeness).or_insert((problem, Vec::new())).1.push(of);
+        }
+    }
+    entries.into_iter().filter_map(|(likeness, (problem, brokers))| merged(&brokers, problem, likeness.is_of_silent))
+}
+
+/// Returns the entry of brokers that report alike problems. `problem` is that of the first one.
+fn merged(brokers: &[&BrokerStatus], problem: &health::Problem, are_silent: bool) -> Option<Problem> {
+    let verbs = if are_silent { ["has last reported", "have last reported"] } else { ["reports", "report"] };
+    let [verb, plural] = verbs;
+    let quote = format!("{} {verb}: {}", brokers.first()?.broker, problem.text);
+    let predicates = [format!("{verb} a problem"), format!("{plural} this problem")];
+    let cause = if brokers.len() == 1 { &problem.text } else { &quote };
+    let entry =
+        entry(brokers, Level::critical_if(problem.critical), problem.reason, [&predicates[0], &predicates[1]], cause);
+    let text = if brokers.len() == 1 { quote } else { entry.text.clone() };
+    Some(Problem { kind: problem.kind, tenant: problem.tenant.clone(), ..entry.text(text) })
+}
+
+/// Returns a problem about some brokers. Its title has the predicate for one of them, or that for several.
+fn entry(brokers: &[&BrokerStatus], level: Level, reason: Reason, [one, many]: [&str; 2], cause: &str) -> Problem {
+    let names: ClientNames = brokers.iter().map(|of| of.broker.clone()).collect();
+    let (title, place) = match names.names.as_slice() {
+        [broker] => (format!("Broker {broker} {one}"), format!("at {broker}")),
+        all => (format!("{} brokers {many}: {names}", all.len()), "at each of them".to_owned()),
+    };
+    let step = Step { advice: None, ..Step::at("glocal status", place) };
+    Problem { brokers: names.names, ..Problem::new(level, reason, title, cause, step) }
+}
+
+impl Summary {
+    /// Returns the summary of a controller with these problems.
+    pub(super) fn of(facts: &Facts, problems: &[Problem]) -> Option<Self> {
+        if facts.standing != Standing::Controller || facts.is_for_one_tenant {
+            return None;
+        }
+        let mut summary = Self { brokers: 1 + facts.brokers.len(), ..Self::default() };
+        let own = problems.iter().filter(|problem| problem.brokers.is_empty());
+        *summary.count_of(own.map(|problem| problem.level).min()) += 1;
+        for of in &facts.brokers {
+            let count = match of.state {
+                BrokerState::Ok | BrokerState::Problems => {
+                    summary.count_of(of.problems.iter().map(|problem| Level::critical_if(problem.critical)).min())
+                }
+                BrokerState::Silent => &mut summary.silent,
+                BrokerState::CutOff => &mut summary.cut_off,
+                BrokerState::Awaited => &mut summary.awaited,
+                BrokerState::NoReport
+                | BrokerState::NeverCalled
+                | BrokerState::NotJoined
+                | BrokerState::Revoked
+                | BrokerState::Unknown => &mut summary.unwatched,
+            };
+            *count += 1;
+        }
+        Some(summary)
+    }
+
+    const fn count_of(&mut self, worst: Option<Level>) -> &mut usize {
+        match worst {
+            Some(Level::Critical) => &mut self.critical,
+            Some(Level::Warning) => &mut self.warning,
+            Some(Level::Note) | None => &mut self.ok,
+        }
+    }
+}
+
+/// Shows for example `101 brokers: 93 ok, 7 silent, 1 critical`.
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} ok", counted(self.brokers as u64, "broker"), self.ok)?;
+        let others = [
+            (self.silent, "silent"),
+            (self.cut_off, "cut off"),
+            (self.critical, "critical"),
+            (self.warning, "with warnings"),
+            (self.awaited, "awaited"),
+            (self.unwatched, "not watched"),
+        ];
+        others.into_iter().filter(|(count, _)| *count > 0).try_for_each(|(count, state)| write!(f, ", {count} {state}"))
+    }
+}

@@ -1,0 +1,133 @@
+//! Finds problems in sources and mirrors (*copies*). Those that collect the messages of sites at the home matter most: while one has
+//! stopped, acknowledged readings pile up at its site.
+
+use glocal_core::name::SiteName;
+use glocal_stream::keeper::{CopyReport, CopyState, Gap};
+
+use super::facts::{Facts, Owner, Standing};
+use super::problem::{Level, Problem, counted};
+use crate::controller::health::Reason;
+
+/// Time without contact from which a copy counts as stalled, in milliseconds. An idle origin answers far more often.
+const STALLED_MS: u64 = 60_000;
+
+pub(super) fn find(facts: &Facts) -> Vec<Problem> {
+    let store = &facts.store;
+    let mut found = Vec::from_iter(store.owners.values().filter_map(|owner| lost_home(facts, owner)));
+    for (index, (key, copy)) in store.survey.copies.iter().enumerate() {
+        let Some(owner) = store.owners.get(key) else { continue };
+        found.extend(held_up(facts, owner, copy));
+        found.extend(missed(owner, copy, store.missed_ms.get(index).copied().flatten()));
+        found.extend(maybe_missed(owner, copy));
+    }
+    found
+}
+
+fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
+    let brokers = owner.lost_stores.get(&None).filter(|_| !facts.is_starting())?.join(", ");
+    let title = format!("{} cannot reach its home at {brokers}", owner.store());
+    let cause = "It stores messages until its quota is full, and catches up by itself.";
+    Some(Problem::new(Level::Critical, Reason::HomeCutOff, title, cause, facts.ask("edges")).tenant(&owner.tenant))
+}
+
+/// Returns the problem of a copy that has stopped, or has heard nothing for longer than a restart of its origin takes.
+fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
+    let is_stalled = copy.silent_ms.is_some_and(|silent_ms| silent_ms >= STALLED_MS);
+    let lost = owner.lost_stores.get(&copy.site);
+    if lost.is_some_and(|brokers| brokers.iter().any(|broker| facts.tells_of_loss(broker))) {
+        return None;
+    }
+    let stalled =
+        ("is stalled", "It catches up by itself when the origin answers again. Look at the edges on the way.");
+    let (is_failure, (what, advice)) = match copy.state {
+        CopyState::Quiet => return None,
+        CopyState::Current | CopyState::Copying | CopyState::Connecting if !is_stalled => return None,
+        CopyState::Current | CopyState::Copying | CopyState::Connecting => (false, stalled),
+        // A lost broker has a problem of its own. Otherwise no edge on the way carries the tenant.
+        CopyState::Unreachable => (lost.is_none() && copy.silent_ms.unwrap_or(facts.uptime_ms) >= STALLED_MS, stalled),
+        CopyState::Missing => {
+            (is_not_taken(facts, owner, copy), ("finds no origin", "Create the origin, or remove the copy."))
+        }
+        // A full quota or disk has a problem of its own, and the stream's own limit is meant to hold messages back.
+        CopyState::Full => {
+            (false, ("has no room", "Purge the stream, or raise its limit or the quota. The copy then goes on."))
+        }
+        CopyState::Refused => {
+            (true, ("is refused", "Restore its creator's rights, or update the stream as a client that has them."))
+        }
+        CopyState::Loop => (true, ("copies itself", "Remove one of the copies in the loop.")),
+        CopyState::Failed => (true, ("has failed", "Run 'glocal stream check' at both ends.")),
+    };
+    let cause = copy.error.as_ref().map_or_else(|| advice.to_owned(), |error| format!("Cause: {error}. {advice}"));
+    let level = Level::critical_if(is_failure && collects(copy));
+    let mut problem = about(owner, copy, level, Reason::CopyStopped, what, &cause);
+    if let Some(error) = &copy.error {
+        problem.text = stopped(&origin(copy), &copy.stream, &owner.tenant, copy.state.code(), error);
+    }
+    if facts.standing == Standing::Controller {
+        problem.brokers = lost.cloned().unwrap_or_default();
+    }
+    let is_silent = copy.state.is_healthy() || copy.state == CopyState::Unreachable;
+    Some(problem.since(copy.silent_ms.filter(|_| is_silent).map(|ms| ms / 1000)))
+}
+
+/// Returns true if the site of a copy has refused its stream. Any other site that lacks the stream is about to get it.
+fn is_not_taken(facts: &Facts, owner: &Owner, copy: &CopyReport) -> bool {
+    facts.store.owned(&facts.store.survey.gaps).any(|(of, gap)| match gap {
+        Gap::NotTaken { stream, site, .. } => {
+            of.tenant == owner.tenant && *stream == copy.stream && Some(site) == copy.site.as_ref()
+        }
+        Gap::Expected(_) | Gap::Orphaned(_) => false,
+    })
+}
+
+/// Returns the line about a copy that has stopped.
+pub(super) fn stopped(origin: &str, stream: &str, tenant: &str, state: &str, cause: &str) -> String {
+    format!("not copied: {origin} into {stream} of {tenant} ({state}): {cause}")
+}
+
+/// Returns the problem of missed messages. Their count is stored, so only its growth needs attention.
+fn missed(owner: &Owner, copy: &CopyReport, idle_ms: Option<u64>) -> Option<Problem> {
+    if copy.missed == 0 {
+        return None;
+    }
+    let level = match idle_ms {
+        Some(idle_ms) if collects(copy) => Level::of_failure(idle_ms),
+        Some(_) => Level::Warning,
+        None => Level::Note,
+    };
+    let cause =
+        "They were gone before they were copied. Raise the origin's limits, so that its messages outlast a cut.";
+    let problem = about(owner, copy, level, Reason::CopyMissed, "has missed messages", cause);
+    let title = format!("{} has missed {}", subject(owner, copy), counted(copy.missed, "message"));
+    Some(Problem { last_s: idle_ms.map(|ms| ms / 1000), ..problem.title(title) })
+}
+
+fn maybe_missed(owner: &Owner, copy: &CopyReport) -> Option<Problem> {
+    let count = Some(copy.maybe_missed).filter(|count| *count > 0)?;
+    let what = format!("may have missed {}", counted(count, "message"));
+    let cause =
+        "The origin deleted them while it had no count for this copy, so they may not have matched its filters.";
+    Some(about(owner, copy, Level::Note, Reason::CopyMissed, &what, cause))
+}
+
+/// Returns true if a copy brings the messages of a site to the home. Any client can make other copies, and make them fail.
+const fn collects(copy: &CopyReport) -> bool {
+    copy.is_at_sites && !copy.is_mirror
+}
+
+fn about(owner: &Owner, copy: &CopyReport, level: Level, reason: Reason, what: &str, cause: &str) -> Problem {
+    let title = format!("{} {what}", subject(owner, copy));
+    let step = owner.command("stream info", Some(&copy.stream));
+    Problem::new(level, reason, title, cause, step).tenant(&owner.tenant).stream(&copy.stream)
+}
+
+fn subject(owner: &Owner, copy: &CopyReport) -> String {
+    let kind = if copy.is_mirror { "Mirror" } else { "Source" };
+    format!("{kind} {} of stream {} of {}", origin(copy), copy.stream, owner.tenant)
+}
+
+/// Returns the origin of a copy as commands name it, such as `readings@plant`.
+pub(in crate::ops) fn origin(copy: &CopyReport) -> String {
+    format!("{}@{}", copy.origin, SiteName::store_name(copy.site.as_ref()))
+}

@@ -1,0 +1,285 @@
+//! The state of a broker from which its problems follow, as plain values. The facts for one tenant name no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::PROBLEM_CONNECTING_MS;
+use glocal_core::name::SiteName;
+use glocal_core::outcome::ClientNames;
+use glocal_core::text::shell_word;
+use glocal_core::time::UnixTime;
+use glocal_stream::home::Survey;
+
+use super::problem::Step;
+use crate::control_queue::KnownEdge;
+use crate::controller::brokers::{BrokerState, BrokerStatus};
+use crate::controller::health::Reason;
+use crate::edges::status::Failure;
+use crate::ops::protocol::status::{BundleStatus, Cell, Outlook};
+use crate::os::last_backup::LastBackup;
+use crate::trust::ending::Certificates;
+use crate::watch::incidents::IncidentKind;
+
+/// State of one broker at one time.
+#[derive(Debug, Default)]
+pub(crate) struct Facts {
+    pub(crate) is_for_one_tenant: bool,
+    pub(crate) date: UnixTime,
+    pub(crate) uptime_ms: u64,
+    /// State directory, as a word for the shell.
+    pub(crate) directory: String,
+    pub(crate) log: Log,
+    pub(crate) standing: Standing,
+    pub(crate) remarks: Vec<Remark>,
+    pub(crate) backup: Option<LastBackup>,
+
+    /// The broker's certificate, if it needs attention.
+    pub(crate) certificate: Option<OwnCertificate>,
+    /// State of the bundle, without its revocations.
+    pub(crate) bundle: Option<BundleStatus>,
+    pub(crate) clients: Certificates,
+
+    pub(crate) mesh: Mesh,
+    /// At a controller, the other brokers.
+    pub(crate) brokers: Vec<BrokerStatus>,
+    pub(crate) store: Store,
+    pub(crate) incidents: Vec<Incident>,
+    pub(crate) load: Load,
+}
+
+/// Place of the broker's log.
+#[derive(Debug, Default)]
+pub(crate) enum Log {
+    /// A file, as a word for the shell.
+    File(String),
+    Journal,
+    #[default]
+    Unknown,
+}
+
+/// Relation of the broker to a controller. It decides who watches the other brokers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It is the controller.
+    Controller,
+    /// It reports to a controller.
+    Follower { reaches_controller: bool },
+    /// It has copied files.
+    #[default]
+    Alone,
+}
+
+/// Problem for which a part of the broker has words of its own.
+#[derive(Debug)]
+pub(crate) struct Remark {
+    pub(crate) reason: Reason,
+    pub(crate) tenant: Option<String>,
+    pub(crate) clients: ClientNames,
+    pub(crate) text: String,
+    /// True if its cause has ended lately.
+    pub(crate) is_over: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct OwnCertificate {
+    pub(crate) remark: String,
+    pub(crate) ends: UnixTime,
+    /// True if it is not valid yet.
+    pub(crate) is_ahead: bool,
+}
+
+/// State of the edges.
+#[derive(Debug, Default)]
+pub(crate) struct Mesh {
+    pub(crate) bridge_port: u16,
+    pub(crate) own_edges: Vec<OwnEdge>,
+    /// Edges between other brokers that are down, although both ends are in reach.
+    pub(crate) far_edges: Vec<KnownEdge>,
+    /// Brokers to which the plan has a path, but none that works.
+    pub(crate) lost: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct OwnEdge {
+    pub(crate) name: String,
+    pub(crate) peer: String,
+    /// `None` while it is up.
+    pub(crate) outage: Option<Outage>,
+    /// Tenants of a dedicated edge whose connections have failed.
+    pub(crate) failed: Vec<(String, Outage)>,
+    /// If the edge is full: the tenant with most waiting bytes, and the milliseconds for which it has been full.
+    pub(crate) filled_by: Option<(String, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    /// `None` before the first attempt.
+    pub(crate) failure: Option<Failure>,
+    pub(crate) detail: String,
+    pub(crate) since_ms: u64,
+}
+
+/// State of the store.
+#[derive(Debug, Default)]
+pub(crate) struct Store {
+    /// The latest survey. Only the tenants in `owners` count.
+    pub(crate) survey: Arc<Survey>,
+    pub(crate) owners: BTreeMap<TenantKey, Owner>,
+    /// Age of the survey in milliseconds, if the store has not answered this time.
+    pub(crate) silent_ms: Option<u64>,
+    /// For each copy of the survey, the milliseconds since it has missed a message, if that was lately.
+    pub(crate) missed_ms: Vec<Option<u64>>,
+    pub(crate) has_failed: bool,
+    pub(crate) is_disk_full: bool,
+    pub(crate) damaged_rows: Option<u64>,
+    pub(crate) cell: Option<Cell>,
+    pub(crate) outlook: Option<Outlook>,
+}
+
+/// Tenant that has a store here.
+#[derive(Debug, Default)]
+pub(crate) struct Owner {
+    pub(crate) tenant: String,
+    /// Name of this store; `None` at the home.
+    pub(crate) site: Option<SiteName>,
+    /// Its other stores that are out of reach, with their brokers.
+    pub(crate) lost_stores: BTreeMap<Option<SiteName>, Vec<String>>,
+}
+
+/// Recent events of one counter.
+#[derive(Debug)]
+pub(crate) struct Incident {
+    pub(crate) kind: IncidentKind,
+    pub(crate) tenant: Option<String>,
+    pub(crate) count: u64,
+    /// Time since the last event, in milliseconds.
+    pub(crate) idle_ms: u64,
+    /// Clients that it has hit, as far as they are known.
+    pub(crate) clients: ClientNames,
+    /// Clients within their shares that got no connection, and the milliseconds since the last of these refusals.
+    pub(crate) locked_out: Option<(ClientNames, u64)>,
+    /// Name and client of the last refusal in the log.
+    pub(crate) example: Option<String>,
+}
+
+/// Use of memory and sessions.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    pub(crate) memory: Use,
+    /// True if queues take more of that memory than sessions.
+    pub(crate) is_mostly_queued: bool,
+    pub(crate) sessions: Use,
+    /// The tenants that use any.
+    pub(crate) tenants: Vec<TenantLoad>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct TenantLoad {
+    pub(crate) tenant: String,
+    pub(crate) memory: Use,
+    pub(crate) sessions: Use,
+}
+
+/// Used part of a limit. A maximum of 0 stands for no limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Use {
+    pub(crate) used: u64,
+    pub(crate) max: u64,
+}
+
+impl Facts {
+    /// Returns the texts of the remarks with one of these reasons.
+    pub(crate) fn texts(&self, reasons: &[Reason]) -> Vec<String> {
+        self.remarks.iter().filter(|one| reasons.contains(&one.reason)).map(|one| one.text.clone()).collect()
+    }
+
+    /// Returns true while the edges of a new broker may still be dialling for the first time.
+    pub(super) const fn is_starting(&self) -> bool {
+        self.uptime_ms < PROBLEM_CONNECTING_MS
+    }
+
+    /// Returns the state of another broker, if this one is its controller.
+    pub(super) fn state_of(&self, broker: &str) -> Option<BrokerState> {
+        self.brokers.iter().find(|one| one.broker == broker).map(|one| one.state)
+    }
+
+    /// Returns true if a lost broker has an entry of its own, which also stands for its edges and its copies.
+    pub(super) fn tells_of_loss(&self, broker: &str) -> bool {
+        matches!(self.state_of(broker), Some(BrokerState::Silent | BrokerState::CutOff | BrokerState::Awaited))
+    }
+
+    /// Returns a command that asks this broker.
+    pub(super) fn ask(&self, words: &str) -> Step {
+        let advice = (words != "status").then(|| format!("glocal {words}"));
+        Step { command: format!("glocal {words} --dir {}", self.directory), place: None, advice }
+    }
+
+    /// Returns a command that finds lines in this broker's log.
+    pub(super) fn search_log(&self, pattern: &str) -> Step {
+        let pattern = shell_word(pattern);
+        Step::shell(match &self.log {
+            Log::File(file) => format!("grep {pattern} {file}"),
+            Log::Journal => format!("journalctl -u glocal --grep {pattern}"),
+            Log::Unknown => format!("grep {pattern} BROKER_OUTPUT"),
+        })
+    }
+
+    pub(super) fn measure_disk(&self) -> Step {
+        Step::shell(format!("df -h {}", self.directory))
+    }
+}
+
+impl Remark {
+    pub(super) fn new(reason: Reason, tenant: Option<&str>, text: String) -> Self {
+        Self { reason, tenant: tenant.map(str::to_owned), clients: ClientNames::default(), text, is_over: false }
+    }
+}
+
+impl Incident {
+    /// Returns an incident without a tenant and without clients.
+    pub(super) fn new(kind: IncidentKind, count: u64, idle_ms: u64) -> Self {
+        Self { kind, tenant: None, count, idle_ms, clients: ClientNames::default(), locked_out: None, example: None }
+    }
+}
+
+impl Store {
+    /// Returns those items of the survey whose tenants count, with their owners.
+    pub(crate) fn owned<'s, T>(&'s self, items: &'s [(TenantKey, T)]) -> impl Iterator<Item = (&'s Owner, &'s T)> {
+        items.iter().filter_map(|(key, item)| Some((self.owners.get(key)?, item)))
+    }
+}
+
+impl Owner {
+    /// Returns a command for a client of the tenant. The reader must fill in the context, because the current one may be that of
+    /// another tenant.
+    pub(super) fn command(&self, words: &str, name: Option<&str>) -> Step {
+        let separator = if name.is_some_and(|name| name.starts_with('-')) { " --" } else { "" };
+        let name = name.map(|name| format!(" {}", shell_word(name))).unwrap_or_default();
+        let site = self.site.as_ref().map(|site| format!(" --site {}", shell_word(site.as_str()))).unwrap_or_default();
+        let command = format!("glocal {words} --context CONTEXT{site}{separator}{name}");
+        let step = Step::at(command, format!("with the context of a client of {}", self.tenant));
+        Step { advice: Some(format!("glocal {words}{site}{separator}{name}")), ..step }
+    }
+
+    /// Returns the store in words, such as `site plant of acme`.
+    pub(super) fn store(&self) -> String {
+        let tenant = &self.tenant;
+        self.site.as_ref().map_or_else(|| format!("the home of {tenant}"), |site| format!("site {site} of {tenant}"))
+    }
+}
+
+impl Use {
+    pub(super) const fn of(used: usize, max: usize) -> Self {
+        Self { used: used as u64, max: max as u64 }
+    }
+
+    pub(super) fn percent(self) -> u64 {
+        self.used.saturating_mul(100).checked_div(self.max).unwrap_or(0)
+    }
+
+    /// Returns true if so much is used that the operator should act.
+    pub(super) fn is_nearly_full(self) -> bool {
+        self.percent() >= 90
+    }
+}

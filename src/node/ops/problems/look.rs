@@ -1,0 +1,231 @@
+//! Takes one look at a running broker: gathers its [`Facts`], and finds their problems.
+
+pub(crate) mod edges;
+mod incidents;
+mod remarks;
+mod store;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::access::bundle::BundleState;
+use glocal_core::limits::PROBLEM_LOOK_MS_MAX;
+use glocal_core::name::TenantId;
+use glocal_core::tenant::{Tenant, Tenants};
+use glocal_core::text::shell_word;
+use glocal_core::time::Time;
+
+use super::facts::{Facts, Load, Log, Mesh, OwnCertificate, Standing, TenantLoad, Use};
+use super::{Findings, find};
+use crate::context::Context;
+use crate::control_queue::KnownEdge;
+use crate::ops::outlook::outlook;
+use crate::ops::protocol::status::{BundleStatus, Outlook};
+use crate::os::last_backup::LastBackup;
+use crate::reload::awaited;
+use crate::streams::HomeRefusal;
+use crate::trust::{Trust, unix_now};
+
+/// Time for which a request of an operator waits for the task of the home. It is well below the deadline of the request.
+const SHORT: Duration = Duration::from_secs(1);
+
+/// Time for which a look waits for a busy store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    Short,
+    /// As long as the store may take for each step.
+    Long,
+}
+
+/// Result of a look.
+#[derive(Debug, Default)]
+pub(crate) struct Look {
+    pub(crate) facts: Facts,
+    pub(crate) findings: Findings,
+    /// All edges of the fabric.
+    pub(crate) edges: Vec<KnownEdge>,
+}
+
+/// The broker, and the part of it that a look may name.
+struct View<'c> {
+    context: &'c Context,
+    trust: Arc<Trust>,
+    tenants: Arc<Tenants>,
+    only: Option<&'c Tenant>,
+    now: Time,
+}
+
+/// Answers of other tasks.
+struct Answers {
+    has_survey: bool,
+    refusals: Vec<HomeRefusal>,
+    outlook: Option<Outlook>,
+}
+
+/// Looks whenever nobody else has done so for a while, until the node ends. So refusals have their times, and a site its growth.
+pub(crate) async fn keep_looking(context: Context) {
+    let looking = async {
+        loop {
+            look(&context, None, Patience::Long).await;
+            let mut due = context.clock.now().plus_millis(PROBLEM_LOOK_MS_MAX);
+            while context.clock.now() < due {
+                tokio::time::sleep_until(context.clock.instant(due)).await;
+                due = due.max(context.ops.watch.survey().0.plus_millis(PROBLEM_LOOK_MS_MAX));
+            }
+        }
+    };
+    context.stop.run_until_cancelled(looking).await;
+}
+
+/// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the broker ends.
+pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience: Patience) -> Option<Look> {
+    let began = context.clock.now();
+    let (survey, refusals, outlook, edges) = tokio::join!(
+        within(patience, context.streams.survey()),
+        within(patience, context.streams.refusals()),
+        outlook(context, only.as_deref().map(|tenant| tenant.id())),
+        context.control.edges()
+    );
+    let answers = Answers { has_survey: survey.is_some(), refusals, outlook };
+    if let Some(survey) = survey {
+        context.ops.watch.note_survey(survey, began);
+    }
+    let context = context.clone();
+    // The work grows with the number of tenants, so it stays outside the threads of sessions.
+    let looked = tokio::task::spawn_blocking(move || {
+        let (trust, tenants) = (context.trust(), context.shared.tenants());
+        let view = View { context: &context, trust, tenants, only: only.as_deref(), now: context.clock.now() };
+        let facts = view.facts(answers, &edges);
+        Look { findings: find(&facts), facts, edges }
+    });
+    looked.await.ok()
+}
+
+async fn within<T: Default>(patience: Patience, answer: impl Future<Output = T>) -> T {
+    match patience {
+        Patience::Short => tokio::time::timeout(SHORT, answer).await.unwrap_or_default(),
+        Patience::Long => answer.await,
+    }
+}
+
+impl View<'_> {
+    fn facts(&self, Answers { has_survey, refusals, outlook }: Answers, edges: &[KnownEdge]) -> Facts {
+        let context = self.context;
+        let date = unix_now();
+        let state_dir = context.config().state_dir.clone();
+        let backup = self.is_whole().then(|| LastBackup::read(&state_dir, date));
+        let state_dir = std::fs::canonicalize(&state_dir).unwrap_or(state_dir);
+        let mesh = edges::mesh(self, edges);
+        let store = store::store(self, &mesh, has_survey, outlook);
+        let mut facts = Facts {
+            is_for_one_tenant: !self.is_whole(),
+            date,
+            uptime_ms: self.now.as_millis(),
+            directory: shell_word(state_dir.as_os_str().as_encoded_bytes()),
+            log: log(),
+            standing: self.standing(&mesh),
+            remarks: remarks::all(self, &store, &refusals, backup.as_ref()),
+            backup,
+            certificate: self.trust.identity_remark(date).map(|remark| OwnCertificate {
+                remark,
+                ends: self.trust.identity_ends(),
+                is_ahead: self.trust.identity_ahead(date).is_some(),
+            }),
+            bundle: Some(self.bundle()),
+            clients: self.trust.ending().report(&context.shared, self.trust.bundle(), self.only, date),
+            brokers: Vec::new(),
+            incidents: incidents::recent(self, &store),
+            load: self.load(),
+            mesh,
+            store,
+        };
+        // Reports can name any tenant.
+        if self.is_whole() {
+            context.controller.brokers.note_lost(|broker| facts.mesh.lost.contains(broker));
+            facts.brokers = context.controller.brokers.list(self.now);
+        }
+        facts
+    }
+
+    /// Returns true if the look is at the whole broker.
+    const fn is_whole(&self) -> bool {
+        self.only.is_none()
+    }
+
+    fn shows(&self, tenant: &TenantId) -> bool {
+        self.only.is_none_or(|only| only.id() == tenant)
+    }
+
+    fn shown_tenants(&self) -> impl Iterator<Item = &Tenant> {
+        self.tenants.iter().map(Arc::as_ref).filter(|tenant| self.shows(tenant.id()))
+    }
+
+    fn millis_since(&self, time: Time) -> u64 {
+        self.now.micros_since(time) / 1000
+    }
+
+    fn standing(&self, mesh: &Mesh) -> Standing {
+        if self.context.config().controller.is_some() {
+            return Standing::Controller;
+        }
+        if self.trust.identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf)).is_none() {
+            return Standing::Alone;
+        }
+        let controller = self.trust.bundle().head().resigner.as_ref();
+        Standing::Follower { reaches_controller: controller.is_none_or(|node| !mesh.lost.contains(&node.to_string())) }
+    }
+
+    fn bundle(&self) -> BundleStatus {
+        let reloader = &self.context.reloader;
+        let head = self.trust.bundle().head();
+        let state = match self.trust.bundle().state(unix_now()) {
+            BundleState::Fresh => "fresh",
+            BundleState::Ageing => "ageing",
+            BundleState::Grace => "grace",
+            BundleState::Dead => "dead",
+        };
+        let mut awaited = awaited(self.context);
+        awaited.retain(|section| self.only.is_none_or(|only| only.id().as_str() == section.tenant));
+        let undone = reloader.undone_tenants().into_iter().filter(|tenant| self.shows(tenant));
+        let mut refused = reloader.refusals.open();
+        // The details can name other tenants.
+        if !self.is_whole() {
+            refused.iter_mut().for_each(|one| one.detail.clear());
+        }
+        BundleStatus {
+            epoch: head.epoch,
+            version: head.version,
+            expires: head.expires.0,
+            state: state.to_owned(),
+            awaited,
+            refused,
+            undone: undone.map(|tenant| tenant.to_string()).collect(),
+            revocations: None,
+        }
+    }
+
+    fn load(&self) -> Load {
+        let pool = self.tenants.memory();
+        let of_tenant = |tenant: &Tenant| {
+            let account = tenant.memory();
+            let memory = Use::of(account.used() + account.reserved(), account.max());
+            let sessions = Use { used: tenant.session_count().into(), max: tenant.section().sessions_max.into() };
+            (memory.used > 0).then(|| TenantLoad { tenant: tenant.id().to_string(), memory, sessions })
+        };
+        Load {
+            memory: Use::of(pool.taken(), pool.bounds().node_bytes),
+            is_mostly_queued: pool.used() > pool.reserved(),
+            sessions: Use::of(self.context.counters.sessions.value(), self.context.places().sessions),
+            tenants: self.shown_tenants().filter_map(of_tenant).collect(),
+        }
+    }
+}
+
+fn log() -> Log {
+    match std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file()) {
+        Some(file) => Log::File(shell_word(file.as_os_str().as_encoded_bytes())),
+        // systemd sets this if the journal gets the output.
+        None if std::env::var_os("JOURNAL_STREAM").is_some() => Log::Journal,
+        None => Log::Unknown,
+    }
+}

@@ -1,0 +1,105 @@
+//! Gathers the state of a broker's own edges, and finds the brokers that the mesh has lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::limits::PAGE_SAMPLE_MS_MIN;
+
+use super::super::facts::{Mesh, Outage, OwnEdge};
+use super::View;
+use crate::control_queue::KnownEdge;
+use crate::edges::status::{ConnectionState, EdgeStatus};
+
+/// Queued bytes from which an edge counts as full, if two looks in a row find them.
+const FULL_BYTES: usize = 128 * 1024;
+
+pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
+    let context = view.context;
+    let node = context.shared.node.to_string();
+    let reached = reachable(&node, edges);
+    let planned = connected(&node, edges.iter());
+    let is_far = |edge: &&KnownEdge| edge.ends.iter().all(|end| *end != node && reached.contains(end.as_str()));
+    let own_edges: Vec<_> = context.edges.list().iter().map(|status| own_edge(view, status)).collect();
+    context.ops.watch.busy_edges.lock().retain(|name, _| own_edges.iter().any(|edge| edge.name == *name));
+    Mesh {
+        bridge_port: context.bridges.endpoint.local_addr().map_or(0, |address| address.port()),
+        own_edges,
+        far_edges: edges.iter().filter(|edge| edge.cost.is_none()).filter(is_far).cloned().collect(),
+        lost: planned.difference(&reached).map(|broker| (*broker).to_owned()).collect(),
+    }
+}
+
+/// Returns the brokers to which edges that are up lead from `own`, including `own`.
+pub(in crate::ops) fn reachable<'e>(own: &'e str, edges: &'e [KnownEdge]) -> BTreeSet<&'e str> {
+    connected(own, edges.iter().filter(|edge| edge.cost.is_some()))
+}
+
+fn connected<'e>(own: &'e str, edges: impl Iterator<Item = &'e KnownEdge>) -> BTreeSet<&'e str> {
+    let mut neighbours: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for KnownEdge { ends: [one, other], .. } in edges {
+        neighbours.entry(one).or_default().push(other);
+        neighbours.entry(other).or_default().push(one);
+    }
+    let mut reached = BTreeSet::from([own]);
+    let mut next = vec![own];
+    while let Some(broker) = next.pop() {
+        next.extend(neighbours.remove(broker).into_iter().flatten().filter(|other| reached.insert(other)));
+    }
+    reached
+}
+
+fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
+    let outage = |state: ConnectionState| Outage {
+        failure: state.failure,
+        since_ms: view.millis_since(state.since),
+        detail: state.detail,
+    };
+    let failed = status.tenants().into_iter().filter(|(_, state)| !state.up && state.failure.is_some());
+    let failed = failed.filter_map(|(key, state)| {
+        let tenant = view.tenants.by_key(key)?.id();
+        view.shows(tenant).then(|| (tenant.to_string(), outage(state)))
+    });
+    OwnEdge {
+        name: status.edge().name().to_string(),
+        peer: status.edge().peer().to_string(),
+        outage: Some(status.state()).filter(|state| !state.up).map(outage),
+        failed: failed.collect(),
+        filled_by: filled_by(view, status),
+    }
+}
+
+/// Returns the tenant with most waiting bytes on a full edge, and the milliseconds for which the edge has been full.
+fn filled_by(view: &View<'_>, status: &EdgeStatus) -> Option<(String, u64)> {
+    let edge = status.edge();
+    let link = view.context.shared.link(edge.key())?;
+    let largest = link.inbox().with(|lanes| {
+        let sched = lanes.sched();
+        let is_busy = edge.is_up() && sched.backlog_bytes() >= FULL_BYTES;
+        is_busy.then(|| edge.effective().iter().max_by_key(|tenant| sched.tenant_backlog(*tenant))).flatten()
+    });
+    let mut busy_edges = view.context.ops.watch.busy_edges.lock();
+    let Some(largest) = largest else {
+        busy_edges.remove(edge.name().as_str());
+        return None;
+    };
+    let full_ms = view.millis_since(*busy_edges.entry(edge.name().to_string()).or_insert(view.now));
+    let tenant = view.tenants.by_key(largest)?.id();
+    (full_ms >= PAGE_SAMPLE_MS_MIN && view.shows(tenant)).then(|| (tenant.to_string(), full_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brokers_behind_an_edge_that_is_down_are_not_reachable() {
+        let edge = |ends: [&str; 2], cost| KnownEdge { name: ends.concat(), ends: ends.map(str::to_owned), cost };
+        let edges = [
+            edge(["a", "b"], Some(1)),
+            edge(["c", "b"], Some(1)),
+            edge(["a", "c"], None),
+            edge(["c", "d"], None),
+            edge(["d", "e"], Some(1)),
+        ];
+        assert_eq!(reachable("a", &edges), BTreeSet::from(["a", "b", "c"]));
+    }
+}

@@ -1,0 +1,89 @@
+//! Reads the counters of drops and refusals, and finds the clients that the recent ones have hit.
+
+use glocal_core::count::{Drop as DropReason, Harm};
+use glocal_core::deny::Deny;
+use glocal_core::name::Class;
+use glocal_core::outcome::ClientNames;
+use glocal_core::tenant::Tenant;
+use glocal_engine::inquiry::usage::is_client;
+
+use super::super::facts::{Incident, Store};
+use super::View;
+use crate::watch::incidents::{Events, IncidentKind, Incidents};
+
+pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
+    let recent = {
+        let mut incidents = view.context.ops.watch.incidents.lock();
+        note_broker(view, store, &mut incidents);
+        for tenant in view.tenants.iter() {
+            note_tenant(view, tenant, &mut incidents);
+        }
+        incidents.recent(view.now)
+    };
+    let describe = |(kind, key, events): (_, Option<_>, Events)| {
+        let incident = Incident::new(kind, events.count, view.millis_since(events.last));
+        match key {
+            None => view.is_whole().then_some(incident),
+            Some(key) => {
+                let tenant = view.tenants.by_key(key).filter(|tenant| view.shows(tenant.id()))?;
+                Some(with_clients(view, store, tenant, incident))
+            }
+        }
+    };
+    recent.into_iter().filter_map(describe).collect()
+}
+
+fn note_broker(view: &View<'_>, store: &Store, incidents: &mut Incidents) {
+    let context = view.context;
+    let mut note = |kind, counted| incidents.note(kind, None, counted, view.now);
+    for reason in Deny::ALL {
+        note(IncidentKind::Certificate(*reason), view.trust.refusals().count(*reason));
+    }
+    note(IncidentKind::Connections, context.counters.connections_refused.value());
+    note(IncidentKind::BridgeFaults, context.counters.bridge_faults.value());
+    note(IncidentKind::FailedCommits, context.streams.failed_commits.value());
+    note(IncidentKind::LostPublishes, store.survey.lost);
+}
+
+fn note_tenant(view: &View<'_>, tenant: &Tenant, incidents: &mut Incidents) {
+    let mut note = |kind, counted| incidents.note(kind, Some(tenant.key()), counted, view.now);
+    for class in Class::ALL {
+        let drops = tenant.counters().class(class).drops_by_reason();
+        for (reason, count) in drops.filter(|(reason, _)| reason.harm(class) != Harm::Nothing) {
+            note(IncidentKind::Dropped(class, reason), count);
+        }
+    }
+    // Refusals for a rate are drops, too.
+    for (reason, count) in tenant.counters().denials_by_reason().filter(|(reason, _)| *reason != Deny::Rate) {
+        note(IncidentKind::Denied(reason), count);
+    }
+}
+
+fn with_clients(view: &View<'_>, store: &Store, tenant: &Tenant, mut incident: Incident) -> Incident {
+    let lines = tenant.lines_so_far();
+    let refused = |reason, is_within_share| lines?.refused_clients(reason, is_within_share, view.now);
+    let above_limit = |reason| refused(reason, false).map(|(clients, _)| clients).unwrap_or_default();
+    incident.tenant = Some(tenant.id().to_string());
+    match incident.kind {
+        IncidentKind::Denied(reason) => {
+            incident.clients = above_limit(reason);
+            incident.locked_out = refused(reason, true).map(|(clients, last)| (clients, view.millis_since(last)));
+            incident.example = lines.and_then(|lines| lines.last_refusal(reason));
+        }
+        IncidentKind::Dropped(_, DropReason::Rate) => incident.clients = above_limit(Deny::Rate),
+        IncidentKind::Dropped(_, DropReason::TooLarge) => incident.clients = above_limit(Deny::PayloadTooLarge),
+        IncidentKind::Dropped(_, DropReason::LaneFull | DropReason::Memory | DropReason::ParkedFull) => {
+            incident.clients = slow_receivers(view, store, tenant);
+        }
+        _ => {}
+    }
+    incident
+}
+
+/// Returns the clients whose sessions have lost messages for lack of room, in memory or in the store.
+fn slow_receivers(view: &View<'_>, store: &Store, tenant: &Tenant) -> ClientNames {
+    let losing = view.context.shared.session_registry.losing(tenant.key());
+    let stored = store.survey.mqtt.iter().filter(|(key, _)| *key == tenant.key()).flat_map(|(_, of)| &of.holders);
+    let stored = stored.filter(|holder| holder.dropped > 0 && is_client(&holder.name));
+    losing.iter().map(|client| client.short_name()).chain(stored.map(|holder| holder.name.to_string())).collect()
+}

@@ -1,0 +1,160 @@
+//! Collects the problems for which a part of the broker has words of its own. `glocal status --json` also has each as a field.
+
+use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::name::{SiteName, TenantId};
+use glocal_core::tenant::Tenant;
+use glocal_stream::keeper::{Gap, Receiver};
+
+use super::super::facts::{Remark, Store};
+use super::View;
+use crate::controller::enrolment;
+use crate::controller::health::Reason;
+use crate::net::tunnel::congestion_advice;
+use crate::os::last_backup::LastBackup;
+use crate::streams::HomeRefusal;
+use crate::streams::recent::Count;
+use crate::streams::shortages::Shortage;
+
+pub(super) fn all(
+    view: &View<'_>,
+    store: &Store,
+    refusals: &[HomeRefusal],
+    backup: Option<&LastBackup>,
+) -> Vec<Remark> {
+    let context = view.context;
+    let only = view.only.map(|tenant| tenant.id());
+    let mut found = if view.is_whole() { of_broker(view) } else { Vec::new() };
+    let mut add =
+        |reason, tenant: Option<&TenantId>, text| found.push(Remark::new(reason, tenant.map(TenantId::as_str), text));
+    for text in context.streams.warnings(&view.trust, only) {
+        add(Reason::StreamsMissing, None, text);
+    }
+    for (tenant, text) in context.streams.left.warnings(&view.trust, only) {
+        add(Reason::StreamsLeft, Some(&tenant), text);
+    }
+    for refusal in refusals.iter().filter(|refusal| only.is_none() || refusal.tenant.as_ref() == only) {
+        add(Reason::StreamsRefused, refusal.tenant.as_ref(), refusal.to_string());
+    }
+    for (tenant, text) in view.shown_tenants().filter_map(|tenant| Some((tenant, far_topics(view, tenant)?))) {
+        add(Reason::FarTopics, Some(tenant.id()), text);
+    }
+    for text in system_advice(view) {
+        add(Reason::System, None, text);
+    }
+    found.extend(awaits_restart(view).map(|text| Remark::new(Reason::RestartAwaited, None, text)));
+    found.extend(backup.and_then(|of| of.problem.clone()).map(|text| Remark::new(Reason::BackupUnknown, None, text)));
+    found.extend(failing_devices(view));
+    found.extend(dropping_queues(view, store));
+    found.extend(shortages(store));
+    found.extend(store.owned(&store.survey.gaps).map(|(owner, gap)| of_gap(&owner.tenant, gap)));
+    found
+}
+
+/// Returns the remarks that can name any tenant.
+fn of_broker(view: &View<'_>) -> Vec<Remark> {
+    let context = view.context;
+    let pending = context.reloader.pending.texts().into_iter().map(|text| (Reason::FileRefused, text));
+    let duplicates = context.bridges.duplicates.texts(view.now).into_iter().map(|text| (Reason::Duplicate, text));
+    let enrolment = context.controller.enrolment.warnings_by_work().into_iter().map(|(work, text)| match work {
+        enrolment::REKEY_PHASE => (Reason::Rekey, text),
+        enrolment::ROOT_KEY => (Reason::RootKey, text),
+        _ => (Reason::Enrolment, text),
+    });
+    pending.chain(duplicates).chain(enrolment).map(|(reason, text)| Remark::new(reason, None, text)).collect()
+}
+
+/// Returns a line if the bundle has a setting that the broker has read only at its start.
+fn awaits_restart(view: &View<'_>) -> Option<String> {
+    let (planned, used) = (view.trust.bundle().head().max_payload_bytes, view.context.shared.max_payload_bytes);
+    (planned != used)
+        .then(|| format!("max_payload is {planned} in the plan, and {used} here until this broker restarts"))
+}
+
+fn system_advice(view: &View<'_>) -> Vec<String> {
+    let context = view.context;
+    let mut lines = if context.bridges.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
+    lines.extend(context.streams.store().priority_error().map(|error| {
+        format!(
+            "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system call \
+             setpriority, in a unit of systemd with SystemCallFilter=setpriority, and restart the broker"
+        )
+    }));
+    lines
+}
+
+fn far_topics(view: &View<'_>, tenant: &Tenant) -> Option<String> {
+    let shared = &view.context.shared;
+    let site = tenant.section().store_at(&shared.node)?.site?.clone();
+    let subjects = Vec::from_iter(shared.far_topics.subjects(tenant)).join(", ");
+    (!subjects.is_empty()).then(|| {
+        format!(
+            "devices of {} publish to {subjects}, which only the home stores: a cut refuses these messages, and in MQTT 3.1.1 all \
+             later ones wait; 'glocal stream create NAME --at-sites --update' stores them at the site {site}, too",
+            tenant.id()
+        )
+    })
+}
+
+fn failing_devices(view: &View<'_>) -> impl Iterator<Item = Remark> {
+    let lines = view.context.clients.relapses.lines(view.only.map(|tenant| tenant.id()), view.now);
+    lines.into_iter().map(|(tenant, clients, text)| Remark {
+        clients,
+        ..Remark::new(Reason::DeviceFailing, Some(tenant.as_str()), text)
+    })
+}
+
+/// Returns a remark for each queue of MQTT messages for another store that has lately dropped acknowledged ones.
+fn dropping_queues(view: &View<'_>, store: &Store) -> Vec<Remark> {
+    let queues = store.survey.mqtt.iter().flat_map(|(tenant, of)| of.peers.iter().map(|queue| (*tenant, queue)));
+    let queues = queues.filter_map(|(tenant, queue)| match &queue.receiver {
+        Receiver::Store(site) => Some((tenant, SiteName::store_name(site.as_ref()), queue)),
+        Receiver::Client(_) => None,
+    });
+    let counts = queues.clone().map(|(tenant, name, queue)| {
+        // An empty queue has caught up since its losses.
+        Count { tenant, name: name.to_owned(), value: queue.lost, may_be_new: queue.backlog > 0 }
+    });
+    let idle = view.context.ops.watch.peer_losses.review(counts, view.now);
+    let mut found = Vec::new();
+    for ((key, name, queue), idle_ms) in queues.zip(idle) {
+        let Some((owner, idle_ms)) = store.owners.get(&key).zip(idle_ms) else { continue };
+        let text = format!(
+            "the queue of {} for the store '{name}' drops acknowledged MQTT messages, {} so far; restore the link, or raise \
+             queues_percent or the store's stream_bytes in the plan",
+            owner.tenant, queue.lost
+        );
+        let is_over = queue.is_connected && idle_ms >= PROBLEM_LASTING_MS;
+        found.push(Remark { is_over, ..Remark::new(Reason::QueueDrops, Some(&owner.tenant), text) });
+    }
+    found
+}
+
+fn shortages(store: &Store) -> impl Iterator<Item = Remark> {
+    let full =
+        store.owned(&store.survey.mqtt).flat_map(|(owner, of)| Shortage::of_limits(of).map(move |one| (owner, one)));
+    let refused =
+        store.owned(&store.survey.refusals).filter_map(|(owner, of)| Some((owner, Shortage::of_refusal(of)?)));
+    full.chain(refused).map(|(owner, shortage)| {
+        let tenant = &owner.tenant;
+        let text = format!("{}; {}", shortage.title(tenant), shortage.remedy(tenant));
+        Remark { clients: shortage.clients(), ..Remark::new(Reason::SessionRoom, Some(tenant), text) }
+    })
+}
+
+fn of_gap(tenant: &str, gap: &Gap) -> Remark {
+    let (reason, text) = match gap {
+        Gap::NotTaken { stream, site, state, cause } => (
+            Reason::SiteGap,
+            format!("site {site} of {tenant} lacks the settings of {stream} ({}): {cause}", state.code()),
+        ),
+        Gap::Orphaned(stream) => {
+            let text = format!(
+                "the stream {stream} of {tenant} is for all sites, but no longer at the home; it keeps storing here until you create it \
+                 there with --at-sites, or delete it here"
+            );
+            (Reason::SiteGap, text)
+        }
+        Gap::Expected(stream) => (Reason::StreamExpected, format!("{tenant}/{stream}")),
+    };
+    Remark::new(reason, Some(tenant), text)
+}

@@ -1,0 +1,67 @@
+//! Gathers the state of a broker's store.
+
+use glocal_core::access::bundle;
+use glocal_core::keys::TenantKey;
+use glocal_store::{CellStatus, Role};
+
+use super::super::copies::origin;
+use super::super::facts::{Mesh, Owner, Store};
+use super::View;
+use crate::ops::protocol::status::{Cell, Outlook};
+use crate::streams::recent::Count;
+
+pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Option<Outlook>) -> Store {
+    let watch = &view.context.ops.watch;
+    let files = view.context.streams.store();
+    let (surveyed_at, survey) = watch.survey();
+    let keys = keys(&survey.tenants).chain(keys(&survey.mqtt)).chain(keys(&survey.refusals)).chain(keys(&survey.gaps));
+    let missed = survey.copies.iter().map(|(tenant, copy)| Count {
+        tenant: *tenant,
+        name: format!("{} {}", copy.stream, origin(copy)),
+        value: copy.missed,
+        may_be_new: false,
+    });
+    Store {
+        owners: keys.filter_map(|key| Some((key, owner(view, mesh, key)?))).collect(),
+        silent_ms: (!has_survey).then(|| view.millis_since(surveyed_at)),
+        missed_ms: watch.missed.review(missed, view.now),
+        has_failed: files.has_failed(),
+        is_disk_full: files.is_full(),
+        damaged_rows: Some(survey.damaged).filter(|rows| *rows > 0 && view.is_whole()),
+        cell: files.cell_status().as_ref().map(cell),
+        outlook,
+        survey,
+    }
+}
+
+fn keys<T>(items: &[(TenantKey, T)]) -> impl Iterator<Item = TenantKey> {
+    items.iter().map(|(key, _)| *key)
+}
+
+fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<Owner> {
+    let tenant = view.tenants.by_key(key).filter(|tenant| view.shows(tenant.id()))?;
+    let section = tenant.section();
+    let lost = |store: bundle::Store<'_>| {
+        let brokers = Vec::from_iter(store.terms.home.brokers().iter().map(ToString::to_string));
+        brokers.iter().all(|broker| mesh.lost.contains(broker)).then(|| (store.site.cloned(), brokers))
+    };
+    Some(Owner {
+        tenant: tenant.id().to_string(),
+        site: section.store_at(&view.context.shared.node).and_then(|store| store.site.cloned()),
+        lost_stores: section.stores().filter(|_| !mesh.lost.is_empty()).filter_map(lost).collect(),
+    })
+}
+
+fn cell(status: &CellStatus) -> Cell {
+    let term = if let Role::Active { term } = status.role { Some(term) } else { None };
+    Cell {
+        role: if term.is_some() { "active" } else { "standby" }.to_owned(),
+        term,
+        active: status.active.clone(),
+        answers: status.may_answer,
+        spare: status.is_spare,
+        takeovers: status.takeovers,
+        summary: status.to_string(),
+        problem: status.problem.clone(),
+    }
+}

@@ -1,0 +1,136 @@
+//! Finds problems in the links between brokers (*edges*).
+//!
+//! A lost broker is critical only for the one who watches it: the controller, or every broker of a fabric without one. Otherwise one
+//! site that is cut off would turn all others red.
+
+use glocal_core::limits::{PROBLEM_CONNECTING_MS, PROBLEM_LASTING_MS};
+use glocal_core::outcome::ClientNames;
+
+use super::facts::{Facts, Outage, OwnEdge, Standing};
+use super::problem::{Level, Problem, Step, counted};
+use crate::control_queue::KnownEdge;
+use crate::controller::brokers::BrokerState;
+use crate::controller::health::Reason;
+use crate::edges::status::Failure;
+
+pub(super) fn find(facts: &Facts) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for edge in &facts.mesh.own_edges {
+        found.extend(edge.outage.as_ref().and_then(|outage| down(facts, edge, outage)));
+        found.extend(edge.failed.iter().map(|(tenant, outage)| connection_down(facts, edge, tenant, outage)));
+        found.extend(edge.filled_by.as_ref().map(|(tenant, full_ms)| full(facts, edge, tenant, *full_ms)));
+    }
+    found.extend(far_brokers(facts));
+    found.extend(facts.mesh.far_edges.iter().map(|edge| far_edge(facts, edge)));
+    found
+}
+
+fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
+    let OwnEdge { name, peer, .. } = edge;
+    let is_lost = facts.mesh.lost.contains(peer);
+    let has_failed = outage.failure.is_some();
+    let is_new = !has_failed && outage.since_ms < PROBLEM_CONNECTING_MS;
+    let level = match facts.standing {
+        _ if is_lost && facts.tells_of_loss(peer) => return None,
+        _ if is_new => Level::Note,
+        _ if !is_lost => Level::Warning,
+        Standing::Alone | Standing::Follower { reaches_controller: false } => Level::Critical,
+        Standing::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
+        // An edge that was never tried may wait for a broker that has not joined.
+        Standing::Follower { .. } if has_failed => Level::Warning,
+        Standing::Controller | Standing::Follower { .. } => Level::Note,
+    };
+    let title = if is_lost {
+        format!("Edge {name} is down, and {peer} cannot be reached")
+    } else {
+        format!("Edge {name} to {peer} is down")
+    };
+    let state = outage.failure.map_or("connecting", Failure::code);
+    let problem = Problem::new(level, Reason::EdgeDown, title, explain(facts, outage), facts.ask("edges"));
+    let problem = problem.text(format!("edge {name} to {peer} is down ({state})"));
+    Some(problem.since(has_failed.then_some(outage.since_ms / 1000)))
+}
+
+/// Returns false if this controller knows that a broker cannot connect.
+fn is_expected(facts: &Facts, broker: &str) -> bool {
+    !matches!(facts.state_of(broker), Some(BrokerState::NotJoined | BrokerState::Revoked))
+}
+
+fn connection_down(facts: &Facts, edge: &OwnEdge, tenant: &str, outage: &Outage) -> Problem {
+    let title = format!("The connection of {tenant} on edge {} is down", edge.name);
+    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    let problem = Problem::new(Level::Critical, Reason::ConnectionDown, title, explain(facts, outage), step);
+    problem.tenant(tenant).since(Some(outage.since_ms / 1000))
+}
+
+fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
+    // Any large file fills a slow link for a moment.
+    let level = if full_ms < PROBLEM_LASTING_MS { Level::Note } else { Level::Warning };
+    let title = format!("Edge {} to {} is full", edge.name, edge.peer);
+    let cause = format!(
+        "Most of the waiting bytes are of {tenant}. The link or a cap is too slow. Other tenants keep their shares."
+    );
+    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    Problem::new(level, Reason::EdgeFull, title, cause, step).tenant(tenant).since(Some(full_ms / 1000))
+}
+
+/// Returns the problem of the lost brokers that are no neighbours. The problem of its edge already tells of a neighbour.
+fn far_brokers(facts: &Facts) -> Option<Problem> {
+    let is_far = |broker: &&String| facts.mesh.own_edges.iter().all(|edge| edge.peer != **broker);
+    let is_untold = |broker: &&String| is_expected(facts, broker) && !facts.tells_of_loss(broker);
+    let lost: ClientNames = facts.mesh.lost.iter().filter(is_far).filter(is_untold).cloned().collect();
+    if lost.is_empty() {
+        return None;
+    }
+    let level = match facts.standing {
+        _ if facts.is_starting() => Level::Note,
+        Standing::Alone => Level::Critical,
+        Standing::Controller => Level::Warning,
+        Standing::Follower { .. } => Level::Note,
+    };
+    let title = format!("{} cannot be reached", counted(lost.names.len() as u64, "broker"));
+    let cause = format!(
+        "No path of working edges leads to {lost}. The map shows where it ends. A broker with a token may not have joined yet."
+    );
+    Some(Problem::new(level, Reason::BrokerCutOff, title, cause, facts.ask("routes")))
+}
+
+fn far_edge(facts: &Facts, KnownEdge { name, ends: [one, other], .. }: &KnownEdge) -> Problem {
+    // With a controller, the two ends report it.
+    let level = if facts.standing == Standing::Alone && !facts.is_starting() { Level::Warning } else { Level::Note };
+    let cause =
+        format!("Other paths lead to {one} and {other}, perhaps not for all tenants. Only these two know the cause.");
+    let step = Step::at("glocal edges", format!("at {one}"));
+    Problem::new(level, Reason::EdgeDown, format!("Edge {name} is down"), cause, step)
+}
+
+/// Returns the cause of a connection that is down, with its repair.
+pub(super) fn explain(facts: &Facts, outage: &Outage) -> String {
+    let Some(failure) = outage.failure else {
+        let port = facts.mesh.bridge_port;
+        return format!(
+            "The peer has not connected yet. Has it joined, and does it run? Do firewalls let it reach UDP port {port} here? Its status has the reason."
+        );
+    };
+    let cause = match failure {
+        Failure::Unreachable => "No packets of the peer arrive. Does it run? Do firewalls let UDP or a tunnel pass?",
+        Failure::WrongCa => "The certificates belong to different fabrics.",
+        Failure::Expired => "A certificate is not valid at this time. Renew it, or compare the clocks.",
+        Failure::WrongName => "Another broker answers at the peer's address.",
+        Failure::Refused => "One end refuses the other's certificate. Is it valid, and do both have the newest bundle?",
+        Failure::Handshake => "The two ends disagree. Do both have the newest bundle?",
+        Failure::Silent => "The peer has stopped answering. Does it run? Is the path overloaded?",
+        Failure::Fault => {
+            "The peer broke the protocol. If both have the same bundle, treat this as a security incident."
+        }
+        Failure::Closed => "The connection was closed. Does the peer run? Its log has the reason.",
+        Failure::DuplicateNode => "Two running brokers have one name. Stop the wrong one.",
+        Failure::EdgeMode => "The two ends have different modes for this edge.",
+        Failure::HalfDead => "The peer answers, but does not read. If this repeats, look at its load.",
+        Failure::Clock => "The clocks of the two ends differ by hours.",
+        Failure::Version => "The two releases have no protocol in common. Upgrade the older broker.",
+        Failure::Proxy => "The proxy does not open the tunnel.",
+        Failure::Inspected => "Something other than a broker answers the tunnel. Does a device inspect TLS?",
+    };
+    format!("{cause} ({})", outage.detail)
+}

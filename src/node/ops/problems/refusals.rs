@@ -1,0 +1,83 @@
+//! Finds problems in the work that the store has lately refused for lack of room.
+
+use glocal_core::outcome::Room;
+use glocal_stream::keeper::RefusalReport;
+
+use super::facts::{Facts, Owner};
+use super::problem::{Level, Problem, Step, naming};
+use crate::controller::health::Reason;
+use crate::streams::shortages::Shortage;
+
+pub(super) const QUOTA_REMEDY: &str = "Purge or limit a stream, or raise stream_bytes in the plan.";
+
+pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
+    let store = &facts.store;
+    store.owned(&store.survey.refusals).filter_map(|(owner, refusal)| describe(facts, owner, refusal))
+}
+
+fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Problem> {
+    let RefusalReport { is_within_share, is_lasting, clients, stream, .. } = refusal;
+    // The store's own work has problems of its own, such as a copy that waits for room in a full work queue.
+    let is_told = Shortage::of_refusal(refusal).is_some() || (!is_within_share && clients.is_empty());
+    if is_told {
+        return None;
+    }
+    let (reason, lack, remedy, step) =
+        if *is_within_share { of_store(facts, owner, refusal) } else { of_client(owner, refusal) };
+    let verb = if *is_lasting { "refuses" } else { "has lately refused" };
+    let work = stream.as_ref().map_or_else(|| "requests".to_owned(), |stream| format!("messages of {stream}"));
+    let title = format!("{} {verb} {work}{}", owner.store(), naming(clients));
+    let level = Level::critical_if(*is_within_share && *is_lasting);
+    let problem = Problem::new(level, reason, title, format!("{lack} {remedy}"), step);
+    Some(Problem { stream: stream.clone(), ..problem.tenant(&owner.tenant).clients(clients).last(refusal.idle_ms) })
+}
+
+/// Returns reason, cause, remedy and command of a refusal that the clients have not earned.
+fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
+    let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
+    let (reason, room, remedy, step) = match refusal.room {
+        Room::Quota => (Reason::QuotaFull, "Its quota", QUOTA_REMEDY, owner.command("stream list", None)),
+        Room::Disk => (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk()),
+        Room::Retained => {
+            let remedy = "Delete some, or raise retained_percent in the plan. At a site, they also wait for the link.";
+            (Reason::NoRoom, "Its room for retained messages", remedy, holders())
+        }
+        Room::SessionMemory => {
+            let remedy = "End the sessions of its largest holders, or raise memory_bytes.";
+            (Reason::NoRoom, "Its memory for stored MQTT sessions", remedy, holders())
+        }
+        Room::StreamMemory | Room::Stream | Room::Count | Room::Request => {
+            let remedy = "Delete consumers, shorten a duplicate_window, or raise memory_bytes.";
+            (Reason::NoRoom, "Its memory for streams", remedy, owner.command("stream usage", None))
+        }
+    };
+    (reason, format!("{room} {} full.", if refusal.is_lasting { "is" } else { "was" }), remedy, step)
+}
+
+/// Returns the same for clients above their own shares, or above a limit that their owner has set.
+fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
+    let stream = refusal.stream.as_deref();
+    let (lack, remedy) = match refusal.room {
+        Room::Stream => return of_stream(owner, stream),
+        Room::Count => ("A limit of streams or consumers is reached.", "Delete some, or raise the limit."),
+        Room::StreamMemory | Room::SessionMemory | Room::Retained => (
+            "They need more than their share of the store's memory.",
+            "Use fewer consumers, message ids and batches, or raise memory_bytes.",
+        ),
+        Room::Request | Room::Quota | Room::Disk => {
+            ("They are too large or too frequent for a limit.", "The client's error names the limit.")
+        }
+    };
+    let step = owner.command(if stream.is_some() { "stream info" } else { "stream usage" }, stream);
+    (Reason::ClientLimit, lack.to_owned(), remedy, step)
+}
+
+fn of_stream(owner: &Owner, stream: Option<&str>) -> (Reason, String, &'static str, Step) {
+    const MARKERS: &str = "Delete keys, remove the markers of deleted ones, or raise its max_bytes.";
+    let (thing, remedy, step) = match stream.and_then(|stream| stream.split_once('_')) {
+        Some(("KV", bucket)) => ("bucket", MARKERS, owner.command("kv compact", Some(bucket))),
+        Some(("OBJ", bucket)) => ("bucket", MARKERS, owner.command("object compact", Some(bucket))),
+        _ => ("stream", "Let workers catch up, purge it, or raise the limit.", owner.command("stream info", stream)),
+    };
+    (Reason::StreamFull, format!("The {thing} has reached a limit of its own."), remedy, step)
+}

@@ -1,0 +1,58 @@
+//! Gives a severity, a headline and a command to the problems for which a part of the broker has words of its own.
+
+use glocal_core::text::shell_word;
+
+use super::facts::{Facts, Remark};
+use super::problem::{Level, Problem};
+use crate::controller::health::Reason;
+
+pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
+    facts.remarks.iter().map(|remark| describe(facts, remark))
+}
+
+fn describe(facts: &Facts, remark: &Remark) -> Problem {
+    let Remark { reason, tenant, clients, text, is_over } = remark;
+    let (level, title) = judge(*reason);
+    let level = if *is_over { Level::Warning } else { level };
+    let line = match reason {
+        Reason::FileRefused => format!("refused, and tried again: {text}"),
+        Reason::StreamsRefused => format!("not available: {text}"),
+        Reason::StreamExpected => format!(
+            "the home still expects the stream {text}, but this site lacks it, so its messages may be stored nowhere; create it here \
+             with --site, or at the home with --at-sites --update"
+        ),
+        _ => text.clone(),
+    };
+    let words = match (reason, tenant) {
+        (Reason::FileRefused, _) => "reload".to_owned(),
+        (Reason::SessionRoom, Some(tenant)) => format!("sessions --sort backlog --tenant {}", shell_word(tenant)),
+        _ => "status".to_owned(),
+    };
+    let problem = Problem::new(level, *reason, title, &line, facts.ask(&words));
+    Problem { tenant: tenant.clone(), ..problem.text(line).clients(clients) }
+}
+
+const fn judge(reason: Reason) -> (Level, &'static str) {
+    use Level::{Critical, Warning};
+    match reason {
+        Reason::Duplicate => (Critical, "Two brokers have one name"),
+        Reason::StreamsMissing => (Critical, "Stored messages are missing"),
+        Reason::StreamsRefused => (Critical, "A tenant cannot use its streams"),
+        Reason::StreamExpected => (Critical, "This site lacks a stream that its home collects"),
+        Reason::QueueDrops => (Critical, "The queue for another store drops acknowledged messages"),
+        Reason::FileRefused => (Warning, "A file is not in force"),
+        Reason::BackupUnknown => (Warning, "The age of the last backup is not known"),
+        Reason::Enrolment => (Warning, "Enrolment or renewal has a problem"),
+        Reason::Rekey => (Warning, "A rekey is under way"),
+        Reason::RootKey => (Warning, "The root's key is on this machine"),
+        Reason::RestartAwaited => (Warning, "A change needs a restart"),
+        Reason::System => (Warning, "The system slows this broker"),
+        Reason::StreamsLeft => (Warning, "The store has streams that it no longer serves"),
+        Reason::SiteGap => (Warning, "A home and a site disagree about a stream"),
+        Reason::CopyStopped => (Warning, "A copy has stopped"),
+        Reason::SessionRoom => (Warning, "The store of MQTT sessions is short of room"),
+        Reason::FarTopics => (Warning, "Devices publish for a stream that this site lacks"),
+        Reason::DeviceFailing => (Warning, "A device cannot stay connected"),
+        _ => (Warning, "This broker has a problem"),
+    }
+}

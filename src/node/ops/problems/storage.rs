@@ -1,0 +1,174 @@
+//! Finds problems in the state of the store: its files, its disk, the tenants' quotas, and their consumers.
+
+use std::collections::BTreeSet;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_LOOK_MS_MAX};
+use glocal_core::outcome::Room;
+use glocal_stream::keeper::{Queue, QueueState, Storage};
+
+use super::facts::{Facts, Owner, Use};
+use super::problem::{Level, Problem, counted};
+use super::refusals::QUOTA_REMEDY;
+use crate::controller::health::Reason;
+use crate::ops::protocol::status::SiteOutlook;
+
+/// Remaining time from which a quota or a disk is a problem, in seconds.
+const SOON_S: u64 = 24 * 60 * 60;
+
+/// Next step for a store that does not open.
+const STORE_ADVICE: &str = "next step: if the reason above names none, check the owner and mode of streams.redb. \
+    If it is damaged, stop the broker, move it away with streams.log and streams.values, start the broker, and restore \
+    backups with 'glocal stream import'";
+
+pub(super) fn find(facts: &Facts) -> Vec<Problem> {
+    let store = &facts.store;
+    let mut found = of_store(facts);
+    found.extend(disk(facts));
+    found.extend(quotas(facts));
+    found.extend(store.owned(&store.survey.tenants).filter_map(|(owner, storage)| at_count(owner, storage)));
+    found.extend(store.owned(&store.survey.queues).filter_map(|(owner, queue)| of_queue(owner, queue)));
+    found
+}
+
+/// Returns the advice for a store that does not open. It follows the refusals, whose errors may have none.
+pub(super) fn advice(facts: &Facts) -> Option<Problem> {
+    let is_needed = facts.store.has_failed && facts.remarks.iter().any(|one| one.reason == Reason::StreamsRefused);
+    let title = "The files of the store cannot be used";
+    let problem = Problem::new(Level::Critical, Reason::StoreFailed, title, STORE_ADVICE, facts.ask("status"));
+    is_needed.then(|| problem.text(STORE_ADVICE))
+}
+
+fn of_store(facts: &Facts) -> Vec<Problem> {
+    let store = &facts.store;
+    let mut found = Vec::new();
+    if let Some(cause) = store.cell.as_ref().and_then(|cell| cell.problem.as_ref()) {
+        let title = "This broker cannot serve the streams of its cell";
+        let problem = Problem::new(Level::Critical, Reason::CellNotReady, title, cause, facts.ask("status"));
+        found.push(problem.text(format!("not ready: {cause}")));
+    }
+    if let Some(silent_ms) = store.silent_ms {
+        // A busy store can miss one request. Its last answer may be from the look before.
+        let level = Level::critical_if(silent_ms >= PROBLEM_LOOK_MS_MAX + PROBLEM_LASTING_MS);
+        let cause = "Its task is overloaded. Its figures and problems here are older ones.";
+        let title = "The home of streams does not answer";
+        found.push(
+            Problem::new(level, Reason::StoreSilent, title, cause, facts.ask("status")).since(Some(silent_ms / 1000)),
+        );
+    }
+    if let Some(rows) = store.damaged_rows {
+        let title = format!("The store has {}", counted(rows, "damaged row"));
+        let cause = "Stored data cannot be read. Nothing was deleted.";
+        let problem = Problem::new(Level::Critical, Reason::StoreDamaged, title, cause, facts.ask("stream check"));
+        found.push(problem.text("the store has met damaged rows since the broker's start; run 'glocal stream check'"));
+    }
+    found
+}
+
+fn disk(facts: &Facts) -> Option<Problem> {
+    if facts.store.is_disk_full {
+        let title = "The disk of the store is full";
+        let cause =
+            "New messages are refused. Acknowledgements and deletions work. Free some space, or purge a stream.";
+        let problem = Problem::new(Level::Critical, Reason::DiskFull, title, cause, facts.measure_disk());
+        return Some(problem.text("the disk of the store is full, so streams refuse new messages"));
+    }
+    let outlook = facts.store.outlook.as_ref().filter(|outlook| outlook.settled)?;
+    let lasts_s = outlook.disk_lasts_s.filter(|lasts_s| *lasts_s < SOON_S)?;
+    let title = format!("The store fills its disk within {}", hours(lasts_s));
+    let cause = "All streams then refuse messages. Free some space, or limit a stream.";
+    let problem = Problem::new(Level::Warning, Reason::DiskLow, title, cause, facts.measure_disk());
+    Some(problem.text("the store fills its disk within a day"))
+}
+
+/// Returns one problem for each quota that is full or nearly so, unless its refusals tell of it.
+fn quotas(facts: &Facts) -> Vec<Problem> {
+    let store = &facts.store;
+    let refusing =
+        store.survey.refusals.iter().filter(|(_, of)| of.room == Room::Quota && of.is_within_share && of.is_lasting);
+    let refusing: BTreeSet<TenantKey> = refusing.map(|(key, _)| *key).collect();
+    let mut found = Vec::new();
+    let mut told = BTreeSet::new();
+    for (key, storage) in &store.survey.tenants {
+        let Some(owner) = store.owners.get(key) else { continue };
+        if refusing.contains(key) || storage.is_out_of_room {
+            told.insert(&owner.tenant);
+        }
+        found.extend(used_quota(owner, storage).filter(|_| !refusing.contains(key)));
+    }
+    let sites = store.outlook.iter().flat_map(|outlook| &outlook.sites);
+    found.extend(sites.filter(|site| !told.contains(&site.tenant)).filter_map(|site| ending_quota(facts, site)));
+    found
+}
+
+fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
+    let used = Use { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
+    let (level, reason, state, effect) = if storage.is_out_of_room {
+        (Level::Critical, Reason::QuotaFull, "is full", "Its streams refuse new messages.")
+    } else if used.is_nearly_full() {
+        (Level::Warning, Reason::QuotaLow, "is nearly full", "Its streams refuse the messages that do not fit.")
+    } else {
+        return None;
+    };
+    let state = format!("the quota of {} {state}", owner.store());
+    let problem =
+        Problem::new(level, reason, state, format!("{effect} {QUOTA_REMEDY}"), owner.command("stream list", None));
+    Some(problem.title(format!("{} has used {} % of its storage", owner.tenant, used.percent())).tenant(&owner.tenant))
+}
+
+fn ending_quota(facts: &Facts, outlook: &SiteOutlook) -> Option<Problem> {
+    let SiteOutlook { site, tenant, .. } = outlook;
+    let lasts_s = outlook.quota_lasts_s.filter(|lasts_s| outlook.settled && *lasts_s < SOON_S)?;
+    let title = format!("Site {site} of {tenant} reaches its quota within {}", hours(lasts_s));
+    let cause =
+        "Its streams then refuse messages. Limit or purge a stream, or raise the site's stream_bytes in the plan.";
+    let problem = Problem::new(Level::Warning, Reason::QuotaLow, title, cause, facts.ask("status"));
+    Some(problem.text(format!("site {site} of {tenant} reaches its quota within a day")).tenant(tenant))
+}
+
+fn hours(seconds: u64) -> String {
+    counted(seconds.div_ceil(3600).max(1), "hour")
+}
+
+/// Returns the problem of a tenant that may create no more streams or consumers.
+fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage) -> Option<Problem> {
+    let things = if streams >= quota.streams.into() {
+        "streams"
+    } else {
+        (consumers > 0 && consumers >= quota.consumers.into()).then_some("consumers")?
+    };
+    let title = format!("{} has as many {things} as it may have", owner.tenant);
+    let cause = format!("New ones are refused. Delete some, or raise {things}_max in the plan.");
+    let step = owner.command("stream usage", None);
+    Some(Problem::new(Level::Warning, Reason::CountFull, title, cause, step).tenant(&owner.tenant))
+}
+
+fn of_queue(owner: &Owner, Queue { stream, consumer, backlog }: &Queue) -> Option<Problem> {
+    let queue = || format!("Queue {stream}/{consumer} of {}", owner.tenant);
+    let stuck = |cause| {
+        let step = owner.command("stream metrics", None);
+        let problem = Problem::new(Level::Warning, Reason::QueueStuck, format!("{} is stuck", queue()), cause, step);
+        let title = format!("{} is stuck with {}", queue(), counted(backlog.messages(), "message"));
+        problem.title(title).since(Some(backlog.waiting_ms / 1000))
+    };
+    let problem = match backlog.state {
+        QueueState::Ok | QueueState::Unused | QueueState::Paused => return None,
+        QueueState::NoWorker => {
+            stuck("No worker asks for messages. Start one, or pause the consumer if this is intended.")
+        }
+        QueueState::Failing => {
+            stuck("Messages are delivered again and again, and none is acknowledged. Look at the workers' logs.")
+        }
+        QueueState::Unacknowledged => {
+            stuck("Workers are connected, but acknowledge nothing. They may hang, or not read their connections.")
+        }
+        QueueState::GivingUp => {
+            let cause =
+                "Workers have failed at them too often, or have terminated them. Repair the cause, and redrive them.";
+            let (state, step) = (format!("{} gives messages up", queue()), owner.command("stream dead", Some(stream)));
+            let title = format!("{} has given up {}", queue(), counted(backlog.dead, "message"));
+            Problem::new(Level::Warning, Reason::DeadLetters, state, cause, step).title(title)
+        }
+    };
+    Some(problem.tenant(&owner.tenant).stream(stream))
+}

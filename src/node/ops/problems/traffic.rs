@@ -1,0 +1,214 @@
+//! Finds problems in recent drops and refusals, and in limits for memory and sessions that are nearly reached.
+
+use glocal_core::count::{Drop as DropReason, Harm};
+use glocal_core::deny::Deny;
+use glocal_core::name::Class;
+use glocal_core::outcome::{ClientNames, Outcome};
+
+use super::facts::{Facts, Incident, TenantLoad};
+use super::problem::{Level, Problem, counted, naming};
+use crate::controller::health::Reason;
+use crate::watch::incidents::IncidentKind;
+
+pub(super) fn find(facts: &Facts) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for incident in &facts.incidents {
+        let tenant = incident.tenant.as_deref().unwrap_or_default();
+        let problem = match incident.kind {
+            IncidentKind::Dropped(class, reason) => Some(dropped(facts, incident, tenant, class, reason)),
+            IncidentKind::Denied(reason) => {
+                found.extend(locked_out(facts, incident, tenant, reason));
+                let is_told = incident.locked_out.is_some() && incident.clients.is_empty();
+                (!is_told).then(|| denied(facts, incident, tenant, reason))
+            }
+            _ => of_broker(facts, incident),
+        };
+        found.extend(problem.map(|problem| problem.last(incident.idle_ms)));
+    }
+    found.extend(limits_of_broker(facts));
+    found.extend(facts.load.tenants.iter().flat_map(|load| limits_of_tenant(facts, load)));
+    found
+}
+
+/// Returns the level of an incident, and its reason if it is not a client's own limit.
+const fn judge(outcome: Outcome, incident: &Incident, reason: Reason) -> (Level, Reason) {
+    match outcome {
+        Outcome::Harmless | Outcome::Expected => (Level::Note, reason),
+        Outcome::OwnLimit => (Level::Warning, Reason::ClientLimit),
+        Outcome::Failed => (Level::of_failure(incident.idle_ms), reason),
+    }
+}
+
+fn dropped(facts: &Facts, incident: &Incident, tenant: &str, class: Class, reason: DropReason) -> Problem {
+    let (thing, verb) = match reason.harm(class) {
+        Harm::Refusal if reason == DropReason::Interest => ("subscription".to_owned(), "refused"),
+        Harm::Refusal => ("retained value".to_owned(), "refused"),
+        _ => (format!("{} message", class.as_str()), "dropped"),
+    };
+    let is_queue_full = matches!(reason, DropReason::LaneFull | DropReason::Aged | DropReason::Congested);
+    let mut fillers = facts.mesh.own_edges.iter().filter_map(|edge| edge.filled_by.as_ref());
+    let (cause, words) = if is_queue_full && fillers.any(|(filler, _)| filler == tenant) {
+        ("The tenant's queue for an edge is full. The link or the tenant's cap is too slow.", "edges")
+    } else {
+        explain_drop(reason)
+    };
+    let (level, kind) = judge(Outcome::of_drop(reason, class), incident, Reason::Dropped);
+    let event = format!("of {tenant} {verb} ({}){}", reason.code(), naming(&incident.clients));
+    let step = if words == "status" { facts.ask(words) } else { facts.ask(&format!("{words} --tenant {tenant}")) };
+    let problem = Problem::new(level, kind, format!("{thing}s {event}"), cause, step);
+    problem.title(format!("{} {event}", counted(incident.count, &thing))).tenant(tenant).clients(&incident.clients)
+}
+
+fn denied(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Problem {
+    let (cause, step) = if matches!(reason, Deny::Memory | Deny::Limit) {
+        (
+            explain_no_room(facts, tenant, reason).to_owned(),
+            facts.ask(&format!("sessions --sort memory --tenant {tenant}")),
+        )
+    } else {
+        (plain(reason), facts.search_log(&format!("DENY .*tenant={tenant},")))
+    };
+    let (level, kind) = judge(Outcome::of_denial(reason), incident, Reason::Refused);
+    let event = format!("of {tenant} refused ({}){}", reason.code(), naming(&incident.clients));
+    let mut problem = Problem::new(level, kind, format!("operations {event}"), cause, step);
+    // A client chooses the name in the example, so it stays out of the text.
+    problem.cause.extend(incident.example.iter().map(|example| format!(" The last one: {example}.")));
+    problem.title(format!("{} {event}", counted(incident.count, "operation"))).tenant(tenant).clients(&incident.clients)
+}
+
+fn locked_out(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Option<Problem> {
+    let (clients, idle_ms): &(ClientNames, u64) = incident.locked_out.as_ref()?;
+    let title = format!("connections of {tenant} refused ({}){}", reason.code(), naming(clients));
+    let step = facts.ask(&format!("sessions --sort memory --tenant {tenant}"));
+    let cause = explain_no_room(facts, tenant, reason);
+    let problem = Problem::new(Level::of_failure(*idle_ms), Reason::ConnectionsRefused, title, cause, step);
+    Some(problem.tenant(tenant).clients(clients).last(*idle_ms))
+}
+
+/// Returns the problem of an incident that belongs to no tenant.
+fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
+    let failure = Level::of_failure(incident.idle_ms);
+    let (level, reason, thing, event, cause, step) = match incident.kind {
+        IncidentKind::Dropped(..) | IncidentKind::Denied(_) => return None,
+        IncidentKind::Certificate(reason) => {
+            let event = format!("refused ({})", reason.code());
+            (Level::Note, Reason::Refused, "handshake", event, plain(reason), facts.search_log("handshake refused"))
+        }
+        // Strangers can cause these. A refused client of a tenant has a problem of its own.
+        IncidentKind::Connections => {
+            let cause = "A tenant or the broker had no room for a session, or too many handshakes were unfinished. Refused tenants are listed apart.";
+            (Level::Note, Reason::Refused, "connection", "refused".into(), cause.into(), facts.ask("top --sort memory"))
+        }
+        IncidentKind::BridgeFaults => {
+            let cause = "A neighbour broke the protocol, or sent messages of a tenant that its edge does not allow.";
+            (failure, Reason::BridgeFault, "bridge", "closed for a fault".into(), cause.into(), facts.ask("edges"))
+        }
+        IncidentKind::FailedCommits => {
+            let cause = "The store could not write. Clients got errors. The broker's log has the reason.";
+            (failure, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.ask("status"))
+        }
+        IncidentKind::LostPublishes => {
+            let cause = "A stream was full or not available, and these publishers had not asked for an answer.";
+            (Level::Warning, Reason::Dropped, "message", "not stored".into(), cause.into(), facts.ask("status"))
+        }
+    };
+    let problem = Problem::new(level, reason, format!("{thing}s {event}"), cause, step);
+    Some(problem.title(format!("{} {event}", counted(incident.count, thing))))
+}
+
+/// Returns the meaning of a refusal. The catalogue of reasons is written in Markdown.
+fn plain(reason: Deny) -> String {
+    reason.doc().trim().replace('`', "")
+}
+
+/// Returns the cause of a drop, and the command that shows more.
+const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
+    use DropReason as R;
+    match reason {
+        R::LaneFull | R::Aged | R::Congested => (
+            "A subscriber or an edge is too slow, and its queue is full. The log names subscribers that have left.",
+            "sessions --sort drops",
+        ),
+        R::Memory => ("Slow subscribers have used up the tenant's memory.", "sessions --sort backlog"),
+        R::Rate => ("A publisher exceeds a rate limit.", "top"),
+        R::TooLarge => ("A message is larger than max_payload. Its publisher got an error.", "status"),
+        R::Behind => ("Messages from an edge need more than the tenant's share of the processor.", "top --sort cpu"),
+        R::NoRoute | R::TargetGone | R::OriginGone => (
+            "A broker was out of reach, or has restarted. Copies for the home of streams count as ctrl and bulk.",
+            "routes",
+        ),
+        R::EdgeTenant | R::HopLimit => ("The next edge does not allow the tenant, or the path is too long.", "routes"),
+        R::NoMember => ("The last member of a queue group has left.", "status"),
+        R::NoKey | R::Unsealed | R::BadSeal | R::Replayed | R::SealedElsewhere => {
+            ("The tenant is sealed, and a key or a seal is missing or wrong.", "status")
+        }
+        R::Interest => (
+            "The tenant has no memory left for its subscriptions at other brokers, so those get all its messages. \
+             Or a push consumer has too many subscribers, and the further ones get nothing.",
+            "sessions --sort memory",
+        ),
+        R::NotRetained => {
+            ("MQTT clients use retained messages, and the home is missing, out of reach or full.", "status")
+        }
+        R::ParkedFull => ("An MQTT client or a store is away or slow, and its queue is full.", "sessions --sort drops"),
+        R::NotQueued => ("The store of MQTT sessions could not take messages for them. Is its disk full?", "status"),
+        R::Damaged => ("A message in the queue of an MQTT session could not be read.", "status"),
+        R::Unasked => ("A request of another tenant was answered twice or too late, or has lost its grant.", "top"),
+        R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
+        R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid | R::Parked | R::Revoked | R::NoTopic => {
+            ("No receiver was owed these copies.", "status")
+        }
+    }
+}
+
+/// Returns the cause of refused sessions or subscriptions, with its repair.
+fn explain_no_room(facts: &Facts, tenant: &str, reason: Deny) -> &'static str {
+    if reason == Deny::Memory {
+        "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of memory_bytes. \
+         End some, or raise that. A device needs only one client id."
+    } else if facts.load.tenants.iter().any(|load| load.tenant == tenant && load.sessions.max > 0) {
+        "It has all sessions or subscriptions that it may have. End some, or raise its sessions_max. A device needs only one client id."
+    } else {
+        "The broker has no further place for its sessions, or a session has too many subscriptions. End some, or raise memory_bytes \
+         and LimitNOFILE. A device needs only one client id."
+    }
+}
+
+/// Returns the warnings of limits that are near. The refusals themselves tell if they are reached.
+fn limits_of_broker(facts: &Facts) -> impl Iterator<Item = Problem> {
+    let load = &facts.load;
+    let warning =
+        |reason, title, cause| Problem::new(Level::Warning, reason, title, cause, facts.ask("top --sort memory"));
+    let memory = load.memory.is_nearly_full().then(|| {
+        let cause = if load.is_mostly_queued {
+            "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes."
+        } else {
+            "Sessions and their buffers take most of it, and leave little for queues. End some, or raise memory_bytes."
+        };
+        warning(Reason::MemoryLow, "The broker's memory is nearly full", cause)
+    });
+    let sessions = load.sessions.is_nearly_full().then(|| {
+        let cause = "Each needs a file descriptor, and 120 KiB of memory_bytes. Raise that, or LimitNOFILE.";
+        warning(Reason::SessionsLow, "The broker has nearly all sessions that it can have", cause)
+    });
+    memory.into_iter().chain(sessions)
+}
+
+fn limits_of_tenant(
+    facts: &Facts,
+    TenantLoad { tenant, memory, sessions }: &TenantLoad,
+) -> impl Iterator<Item = Problem> + use<> {
+    let warning = |title, cause| {
+        let step = facts.ask(&format!("sessions --sort memory --tenant {tenant}"));
+        Problem::new(Level::Warning, Reason::TenantLow, title, cause, step).tenant(tenant)
+    };
+    let memory = memory.is_nearly_full().then(|| {
+        let cause = "Its slow subscribers lose messages. Disconnect them, or raise its memory_bytes.";
+        warning(format!("The memory of {tenant} is nearly full"), cause)
+    });
+    let sessions = (sessions.percent() >= 100).then(|| {
+        let cause = "New ones are refused. Disconnect some, or raise its sessions_max in the plan.";
+        warning(format!("{tenant} has as many sessions as it may have"), cause)
+    });
+    memory.into_iter().chain(sessions)
+}

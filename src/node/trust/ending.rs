@@ -1,0 +1,239 @@
+//! Tracks the clients whose certificates end soon, or have ended.
+//!
+//! It checks the certificate that a connection has presented, so it also finds a program that has not loaded its renewed file. The
+//! open connections are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients
+//! of the last day. Each remembered client has proved its key, so no stranger can put a name here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::access::bundle::Bundle;
+use glocal_core::access::identity::{Credential, Principal, ends_soon};
+use glocal_core::limits::{ENDING_MEMORY_SECONDS, ENDING_NAMES_MAX, ENDING_REMEMBERED_MAX};
+use glocal_core::name::TenantId;
+use glocal_core::outcome::ClientNames;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::{Time, UnixTime};
+use glocal_engine::shared::Shared;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::os::clock::Clock;
+
+/// The clients of one tenant whose certificates end soon.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct EndingCertificates {
+    /// Tenant id.
+    pub tenant: String,
+    /// Number of open connections with such a certificate.
+    pub connections: usize,
+    /// Number of clients that have one of these connections, or had one within the last day.
+    pub clients: usize,
+    /// The clients whose certificates end first.
+    pub first: Vec<EndingClient>,
+}
+
+/// A client whose certificate ends soon.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EndingClient {
+    /// End of the certificate, or of a CA above it, in seconds since 1970.
+    pub expires: i64,
+    /// `<region>/<name>`, or the first digits of the fingerprint of a certificate that lacks one of them.
+    pub agent: String,
+}
+
+/// Clients whose certificates need attention, for some tenants.
+#[derive(Debug, Default)]
+pub(crate) struct Certificates {
+    /// The most urgent tenant comes first.
+    pub(crate) ending: Vec<EndingCertificates>,
+    /// Tenant ids, with their clients that have no valid certificate any more.
+    pub(crate) ended: Vec<(String, ClientNames)>,
+}
+
+/// Memory of the clients that have come with a certificate that ends soon, or has ended.
+#[derive(Debug)]
+pub(crate) struct Ending {
+    tenants: Mutex<BTreeMap<TenantId, Clients>>,
+    clock: Clock,
+}
+
+/// The remembered clients of one tenant, by name.
+#[derive(Debug, Default)]
+struct Clients(BTreeMap<String, Seen>);
+
+#[derive(Clone, Debug)]
+struct Seen {
+    certificate: Credential,
+    remembered_until: Time,
+    /// True if the name has connected with a newer certificate since. The entry stays, so that a copy of the old one is no problem.
+    is_replaced: bool,
+}
+
+impl Default for Ending {
+    fn default() -> Self {
+        Self { tenants: Mutex::default(), clock: Clock::start() }
+    }
+}
+
+impl Ending {
+    /// Notes a new connection. Returns the end of its certificate if that is soon, unless the client is already known for it.
+    pub(crate) fn note(&self, client: &Principal, date: UnixTime) -> Option<UnixTime> {
+        let ending = client.ending(date);
+        if client.named().is_none() {
+            return ending;
+        }
+        let mut tenants = self.tenants.lock();
+        let Some(ends) = ending else {
+            tenants.get_mut(client.tenant())?.0.get_mut(&client.short_name())?.is_replaced = true;
+            return None;
+        };
+        let clients = tenants.entry(client.tenant().clone()).or_default();
+        let was_known = clients.remember(client.short_name(), Credential::of(client)?, date, self.clock.now());
+        (!was_known).then_some(ends)
+    }
+
+    /// Notes a client that was refused because its certificate has ended. It must have proved its key.
+    pub(crate) fn note_ended(&self, client: &Principal, date: UnixTime) {
+        let Some(certificate) = Credential::of(client) else { return };
+        let mut tenants = self.tenants.lock();
+        let clients = tenants.entry(client.tenant().clone()).or_default();
+        clients.remember_ended(client.short_name(), certificate, date, self.clock.now());
+    }
+
+    /// Returns the reports of `one` tenant, or of each that has such clients.
+    pub(crate) fn report(
+        &self,
+        shared: &Shared,
+        bundle: &Bundle,
+        one: Option<&Tenant>,
+        date: UnixTime,
+    ) -> Certificates {
+        let tenants = shared.tenants();
+        let mut keys = BTreeSet::from_iter(shared.session_registry.tenants(one.map(Tenant::key)));
+        if one.is_none() {
+            let mut remembered = self.tenants.lock();
+            remembered.retain(|id, clients| !clients.0.is_empty() && tenants.by_id(id.as_str()).is_some());
+            keys.extend(remembered.keys().filter_map(|id| Some(tenants.by_id(id.as_str())?.key())));
+        }
+        let mut found = Certificates::default();
+        for tenant in keys.into_iter().filter_map(|key| tenants.by_key(key)) {
+            let remembered = self.tenants.lock().get_mut(tenant.id()).map(|of| of.ends(bundle, date, self.clock.now()));
+            let (ended, ending) = remembered.into_iter().flatten().partition(|(_, ends)| *ends < date);
+            found.ending.extend(ending_of(shared, tenant, ending, date));
+            found
+                .ended
+                .extend(self.ended_of(shared, tenant, ended, date).map(|names| (tenant.id().to_string(), names)));
+        }
+        found.ending.sort_by_key(|report| report.first.first().map(|client| client.expires));
+        found
+    }
+
+    /// Returns those of the clients with ended certificates that have no connection with a valid one.
+    fn ended_of(
+        &self,
+        shared: &Shared,
+        tenant: &Tenant,
+        mut ended: BTreeMap<String, UnixTime>,
+        date: UnixTime,
+    ) -> Option<ClientNames> {
+        if ended.is_empty() {
+            return None;
+        }
+        for client in shared.session_registry.connected(tenant.key(), |client| client.not_after() >= Some(date)) {
+            ended.remove(&client.short_name());
+        }
+        let is_partial = self.tenants.lock().get(tenant.id()).is_some_and(|of| of.0.len() >= ENDING_REMEMBERED_MAX);
+        Some(ClientNames { is_partial, ..ended.into_keys().collect() }).filter(|names| !names.is_empty())
+    }
+}
+
+/// Returns the report about the open connections of a tenant, and about its remembered clients with the ends of their certificates.
+fn ending_of(
+    shared: &Shared,
+    tenant: &Tenant,
+    mut ends: BTreeMap<String, UnixTime>,
+    date: UnixTime,
+) -> Option<EndingCertificates> {
+    let connected = shared.session_registry.connected(tenant.key(), |principal| principal.ending(date).is_some());
+    for principal in &connected {
+        let end = principal.not_after().unwrap_or(date);
+        let earliest = ends.entry(principal.short_name()).or_insert(end);
+        *earliest = end.min(*earliest);
+    }
+    let clients = Some(ends.len()).filter(|count| *count > 0)?;
+    let mut first: Vec<_> = ends.into_iter().map(|(agent, end)| EndingClient { expires: end.0, agent }).collect();
+    first.sort_unstable();
+    first.truncate(ENDING_NAMES_MAX);
+    Some(EndingCertificates { tenant: tenant.id().to_string(), connections: connected.len(), clients, first })
+}
+
+impl Clients {
+    /// Remembers a certificate, if there is room. Returns true if the name had one that needs attention already.
+    fn remember(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) -> bool {
+        let was_known = self.0.remove(&name).is_some_and(|seen| seen.is_current(now));
+        if self.0.len() >= ENDING_REMEMBERED_MAX {
+            self.0.retain(|_, seen| seen.is_current(now));
+        }
+        // A client that is refused matters more than one that still works.
+        if self.0.len() >= ENDING_REMEMBERED_MAX && certificate.leaf.not_after < date {
+            let working = self.0.iter().find(|(_, seen)| seen.ends() >= date).map(|(name, _)| name.clone());
+            working.and_then(|name| self.0.remove(&name));
+        }
+        if self.0.len() < ENDING_REMEMBERED_MAX {
+            self.0.insert(name, Seen { certificate, remembered_until: Seen::until(now), is_replaced: false });
+        }
+        was_known
+    }
+
+    /// Remembers an ended certificate, unless the name has a newer one.
+    fn remember_ended(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) {
+        let ends = certificate.leaf.not_after;
+        match self.0.get_mut(&name).filter(|seen| now < seen.remembered_until) {
+            Some(seen) if seen.is_replaced && seen.ends() >= ends => seen.remembered_until = Seen::until(now),
+            Some(seen) if seen.ends() > ends => {}
+            _ => _ = self.remember(name, certificate, date, now),
+        }
+    }
+
+    /// Returns the ends of the certificates that need attention, by name. Forgets those that are old or revoked.
+    fn ends(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> Vec<(String, UnixTime)> {
+        self.0.retain(|_, seen| {
+            let Credential { leaf, issuer } = &seen.certificate;
+            // The clock may have been corrected since.
+            let is_late = ends_soon(leaf.not_before, leaf.not_after, date);
+            let is_revoked = bundle.revokes(leaf, *issuer) || bundle.is_stolen(&leaf.tenant, *issuer);
+            now < seen.remembered_until && is_late && !is_revoked
+        });
+        let current = self.0.iter().filter(|(_, seen)| !seen.is_replaced);
+        current.map(|(name, seen)| (name.clone(), seen.ends())).collect()
+    }
+}
+
+impl Seen {
+    const fn until(now: Time) -> Time {
+        now.plus_millis(ENDING_MEMORY_SECONDS * 1_000)
+    }
+
+    const fn ends(&self) -> UnixTime {
+        self.certificate.leaf.not_after
+    }
+
+    fn is_current(&self, now: Time) -> bool {
+        now < self.remembered_until && !self.is_replaced
+    }
+}
+
+impl EndingCertificates {
+    /// Returns the first names and the next step, in words.
+    #[must_use]
+    pub fn text(&self) -> String {
+        /// Number of clients that the text names.
+        const NAMED: usize = 5;
+        let named =
+            self.first.iter().take(NAMED).map(|client| format!("{} at {}", client.agent, UnixTime(client.expires)));
+        let named = Vec::from_iter(named).join(", ");
+        let more = self.clients.checked_sub(NAMED).filter(|more| *more > 0);
+        let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
+        format!("{named}{more}; renew each certificate, and let its program load the new file")
+    }
+}

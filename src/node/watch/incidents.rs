@@ -1,0 +1,83 @@
+//! Tracks recent drops and refusals. The broker's counters only grow, so this finds out when they grew.
+
+use std::collections::BTreeMap;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::deny::Deny;
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::PROBLEM_RECENT_MS;
+use glocal_core::name::Class;
+use glocal_core::time::Time;
+
+/// Kind of events that should not happen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IncidentKind {
+    Dropped(Class, DropReason),
+    Denied(Deny),
+    Certificate(Deny),
+    Connections,
+    BridgeFaults,
+    FailedCommits,
+    LostPublishes,
+}
+
+/// Events of one counter without a pause of [`PROBLEM_RECENT_MS`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Events {
+    pub(crate) count: u64,
+    /// Time of the last look that found new ones.
+    pub(crate) last: Time,
+    /// Value of the counter at that time.
+    counted: u64,
+}
+
+/// Latest incident of each counter that is not zero. These are as many as the series of the same counters in `/metrics`.
+#[derive(Debug, Default)]
+pub(crate) struct Incidents(BTreeMap<(IncidentKind, Option<TenantKey>), Events>);
+
+impl Incidents {
+    /// Notes the value of a counter.
+    pub(crate) fn note(&mut self, kind: IncidentKind, tenant: Option<TenantKey>, counted: u64, now: Time) {
+        if counted == 0 {
+            return;
+        }
+        let events = self.0.entry((kind, tenant)).or_default();
+        if counted > events.counted {
+            let earlier = if events.are_recent(now) { events.count } else { 0 };
+            *events = Events { count: earlier + (counted - events.counted), last: now, counted };
+        }
+    }
+
+    /// Returns the incidents with recent events.
+    pub(crate) fn recent(&self, now: Time) -> Vec<(IncidentKind, Option<TenantKey>, Events)> {
+        let recent = self.0.iter().filter(|(_, events)| events.are_recent(now));
+        recent.map(|(&(kind, tenant), events)| (kind, tenant, *events)).collect()
+    }
+}
+
+impl Events {
+    fn are_recent(&self, now: Time) -> bool {
+        now < self.last.plus_millis(PROBLEM_RECENT_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incident_ends_after_a_quiet_time_and_the_next_counts_from_zero() {
+        let mut incidents = Incidents::default();
+        let mut events = |counted, millis| {
+            let now = Time::from_millis(millis);
+            incidents.note(IncidentKind::Connections, None, counted, now);
+            incidents.recent(now).iter().map(|(.., events)| events.count).collect::<Vec<_>>()
+        };
+        assert!(events(0, 0).is_empty());
+        assert_eq!(events(3, 1000), [3]);
+        assert_eq!(events(5, 2000), [5]);
+        assert_eq!(events(5, 1999 + PROBLEM_RECENT_MS), [5]);
+        assert!(events(5, 2000 + PROBLEM_RECENT_MS).is_empty());
+        assert_eq!(events(6, 3000 + PROBLEM_RECENT_MS), [1]);
+    }
+}
