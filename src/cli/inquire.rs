@@ -4,7 +4,6 @@
 mod inquirer;
 
 use std::io;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -139,7 +138,7 @@ impl Common {
 /// Returns false if there is no socket, or only one that a crashed broker has left.
 fn is_served(socket: &Path) -> bool {
     let is_dead = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    socket.exists() && !UnixStream::connect(socket).is_err_and(is_dead)
+    socket.exists() && !glocal_node::os::socket::connect(socket).is_err_and(is_dead)
 }
 
 impl Way {

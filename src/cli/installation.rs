@@ -115,7 +115,7 @@ impl Installation {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        std::os::unix::net::UnixStream::connect(self.socket()).is_ok()
+        glocal_node::os::socket::connect(&self.socket()).is_ok()
     }
 
     /// Returns true if a broker runs here that [`Self::start`] would not restart.
@@ -135,13 +135,6 @@ impl Installation {
     /// Makes the directory, for the user that will run the broker.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
         let dir = &self.dir;
-        // The broker would refuse the path only after the token is used.
-        if std::os::unix::net::SocketAddr::from_pathname(self.socket()).is_err() {
-            return Err(usage(
-                format!("'{}' is too long for the path of a socket", dir.display()),
-                "pass a shorter --dir",
-            ));
-        }
         make_directory(dir, SECRET_DIRECTORY)
             .with_context(|| format!("cannot make '{}'", dir.display()))
             .hint("pass another --dir")?;

@@ -117,7 +117,7 @@ pub(crate) fn send(stream: &mut UnixStream, request: &Request) -> io::Result<()>
 }
 
 fn exchange(socket: &Path, request: &Request, deadline: Duration) -> io::Result<Value> {
-    let mut stream = UnixStream::connect(socket)?;
+    let mut stream = glocal_node::os::socket::connect(socket)?;
     stream.set_read_timeout(Some(deadline))?;
     stream.set_write_timeout(Some(deadline))?;
     send(&mut stream, request)?;

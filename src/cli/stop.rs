@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::net::UnixStream;
 
 use super::WithHint as _;
 use super::installation::{DirArgs, Installation};
@@ -90,7 +89,7 @@ fn is_locked(dir: &Path) -> bool {
 /// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
 async fn listener_of(installation: &Installation) -> anyhow::Result<Option<Pid>> {
     let dir = installation.dir.display();
-    let stream = match UnixStream::connect(installation.socket()).await {
+    let stream = match glocal_node::os::socket::connect_async(&installation.socket()).await {
         Ok(stream) => stream,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => return Ok(None),
         Err(error) => {

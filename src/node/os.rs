@@ -1,4 +1,4 @@
-//! Access to the operating system: clocks, random numbers, file descriptors, users, and the files in `state_dir`.
+//! Access to the operating system: clocks, random numbers, file descriptors, Unix sockets, users, and the files in `state_dir`.
 
 pub mod clock;
 pub mod descriptors;
@@ -8,5 +8,6 @@ pub mod last_backup;
 pub mod live;
 pub(crate) mod random;
 pub(crate) mod reasons;
+pub mod socket;
 pub mod state;
 pub mod user;

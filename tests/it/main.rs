@@ -48,6 +48,7 @@ mod mesh_hostile_interest;
 mod mesh_incarnations;
 mod mesh_input;
 mod mesh_log;
+mod mesh_long_paths;
 mod mesh_memory;
 mod mesh_metered;
 mod mesh_own_ca;

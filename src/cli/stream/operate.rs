@@ -242,7 +242,7 @@ fn command(action: Action, tenant: Option<&TenantId>, key: Option<Keys>) -> Comm
 
 fn send_command(broker: Broker, command: Command) -> anyhow::Result<UnixStream> {
     let path = broker.socket()?;
-    let connected = UnixStream::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
+    let connected = glocal_node::os::socket::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
     let mut socket = connected.hint(crate::socket::NOT_RUNNING_HINT)?;
     socket::send(&mut socket, &Request::Stream(command))?;
     Ok(socket)

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use glocal_client::dial::Proxy;
 use glocal_core::access::sink::Sink;
-use glocal_core::limits::SOCKET_PATH_BYTES_MAX;
 use glocal_core::listener::{Listener, Ports, Transport};
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
@@ -17,7 +16,7 @@ use super::table::Table;
 use super::value::EdgeAddress;
 use super::{
     BundleSigning, ClientAuth, Config, ConfigErrors, ControllerConfig, EdgeConfig, EdgeMode, Loaded, Location,
-    LogFormat, NodeRole, Note, Problem, SOCKET, StreamStore, TenantCertificate,
+    LogFormat, NodeRole, Note, Problem, StreamStore, TenantCertificate,
 };
 
 /// Cresco's default for `global_controller_port`.
@@ -41,7 +40,6 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     rules.signing();
     rules.stream_store();
     rules.controller();
-    rules.state_dir();
     let problems = findings.take_errors();
     let mut notes = rules.notes;
     notes.sort_by(|a, b| a.what.cmp(&b.what));
@@ -342,19 +340,6 @@ impl Rules<'_> {
             self.report("enroll_port", "needs bundle_signing_key, because the controller is the re-signer");
         } else if self.table.get("security_regional_ca") == Some(false) {
             self.report("enroll_port", "enrols with the CAs of regions, which security_regional_ca = false forbids");
-        }
-    }
-
-    /// Checks the path of the operators' socket in `state_dir`, because the system limits its length.
-    fn state_dir(&mut self) {
-        let Some(directory) = self.table.get::<PathBuf>("state_dir") else { return };
-        let bytes = directory.join(SOCKET).as_os_str().len();
-        if bytes > SOCKET_PATH_BYTES_MAX {
-            let message = format!(
-                "the path of the operators' socket in it, {SOCKET}, has {bytes} bytes, and the system allows {SOCKET_PATH_BYTES_MAX}: choose a \
-                 directory with a shorter path"
-            );
-            self.report("state_dir", message);
         }
     }
 

@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use crate::context::Context;
 use crate::ops::protocol::{Refusal, Request, encode};
 use crate::ops::{inquiry, page, reports};
+use crate::os::socket;
 
 /// Time limit for receiving a request, and for answering one that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -30,15 +31,16 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// # Errors
 /// The system's error. If the address is in use, another node runs on this directory.
 pub fn bind(path: &Path) -> std::io::Result<UnixListener> {
-    if std::os::unix::net::UnixStream::connect(path).is_ok() {
+    if socket::connect(path).is_ok() {
         return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "another broker uses this state_dir"));
     }
     if path.exists() {
         std::fs::remove_file(path)?;
     }
-    let listener = UnixListener::bind(path)?;
+    let listener = socket::listen(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
-    Ok(listener)
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
 }
 
 /// Answers requests until the node ends.

@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -354,7 +353,7 @@ impl Drop for Process {
 }
 
 pub(crate) fn ask(socket: &Path, request: &str) -> Option<Value> {
-    let mut stream = UnixStream::connect(socket).ok()?;
+    let mut stream = glocal_node::os::socket::connect(socket).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
     stream.write_all(format!("{request}\n").as_bytes()).ok()?;
     let mut line = String::new();

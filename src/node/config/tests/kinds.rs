@@ -2,7 +2,6 @@
 
 use super::super::keys::EDGE_KEYS;
 use super::*;
-use glocal_core::limits::SOCKET_PATH_BYTES_MAX;
 
 /// TOML values of all types.
 const TYPES: [&str; 7] = ["true", "7", "\"?\"", "1.5", "2020-01-01", "[7]", "{ x = 1 }"];
@@ -92,18 +91,11 @@ fn types_and_values_are_checked() {
 }
 
 #[test]
-fn paths_are_whole_and_short_enough_for_a_socket() {
+fn paths_are_whole_and_of_any_length() {
     let unexpanded = "begins with '~', which is not expanded here: write the full path";
     assert_eq!(refused("state_dir = \"~/state\"\n"), format!("state_dir: the string \"~/state\" {unexpanded}"));
     assert_eq!(refused("node_key_file = \"~root/key\"\n"), format!("node_key_file: the path {unexpanded}"));
-    let deepest = format!("/{}", "d".repeat(SOCKET_PATH_BYTES_MAX - "//glocal.sock".len()));
-    assert!(with(&format!("state_dir = \"{deepest}\"\n")).is_ok());
-    let refusal = refused(&format!("state_dir = \"{deepest}d\"\n"));
-    let bytes = SOCKET_PATH_BYTES_MAX + 1;
-    assert!(
-        refusal.contains(&format!("has {bytes} bytes, and the system allows {SOCKET_PATH_BYTES_MAX}")),
-        "{refusal}"
-    );
+    assert!(with(&format!("state_dir = \"{}\"\n", "/a folder".repeat(100))).is_ok());
 }
 
 #[test]
