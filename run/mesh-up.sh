@@ -99,7 +99,7 @@ cat <<END
 
 Try:
   export GLOCAL_CONFIG_DIR='$GLOCAL_CONFIG_DIR'
-  alias glocal='$MESH_BIN'
+  alias glocal="'$MESH_BIN'"
   glocal context list
   glocal whoami --context $TRY
   glocal sub --context $TRY 'orders.>'

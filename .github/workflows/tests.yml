@@ -37,7 +37,8 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      - run: git config --global --add safe.directory "$PWD"
+      # .ci/run sees the checkout under another path.
+      - run: git config --global --add safe.directory '*'
       - run: .ci/run
 
   parts:

@@ -6,6 +6,11 @@ export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 unset GLOCAL_GUARDS_BUILD GLOCAL_GUARDS_OFF
 # Without these, proptest takes its cases, and Python the order of its sets, from the system's randomness.
 export PROPTEST_RNG_SEED=$TEST_SEED PYTHONHASHSEED=$TEST_SEED
+# Tests put sockets for Chromium and systemd there, whose paths must be short, and libraries for LD_PRELOAD, which takes no spaces.
+if ! [[ ${TMPDIR:-/tmp} =~ ^/[A-Za-z0-9/._-]{1,40}$ ]]; then
+    say "note: the tests use /tmp, because TMPDIR is no short and plain path" >&2
+    unset TMPDIR
+fi
 
 # Variables for the unoptimised build. Debug information and incremental data only pay off in later builds. The cryptography seeds
 # itself from the system, because seeding from the processor's jitter costs each of some thousand processes 70 ms.

@@ -2,6 +2,7 @@
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -12,10 +13,19 @@ use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, ask};
 use crate::support::{PATIENCE, soon};
 
+/// Returns a unit that runs the built program through a link in `directory`. The program's own path may have spaces, quotes or `%`,
+/// which all have a meaning in a unit.
+fn with_built_program(unit: &str, directory: &Path) -> String {
+    let link = directory.join("program");
+    if !link.exists() {
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_glocal"), &link).unwrap();
+    }
+    unit.replace("/usr/bin/glocal", link.to_str().unwrap())
+}
+
 /// Returns the unit with paths of this test.
 fn unit(fabric: &Fabric) -> String {
-    include_str!("../../run/package/glocal.service")
-        .replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"))
+    with_built_program(include_str!("../../run/package/glocal.service"), fabric.path())
         .replace("/etc/glocal", fabric.node_dir(GLOBAL).to_str().unwrap())
         .replace("/var/lib/glocal", fabric.path().join("lib").to_str().unwrap())
 }
@@ -48,7 +58,7 @@ async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
 async fn systemd_accepts_the_unit_of_a_forward() {
     let directory = tempfile::tempdir().unwrap();
     let unit = include_str!("../../run/package/glocal-forward@.service");
-    let unit = unit.replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"));
+    let unit = with_built_program(unit, directory.path());
     check_unit(&directory.path().join("glocal-forward@orders.service"), &unit).await;
 }
 
@@ -56,11 +66,11 @@ async fn systemd_accepts_the_unit_of_a_forward() {
 async fn systemd_accepts_the_unit_of_a_proxy() {
     let directory = tempfile::tempdir().unwrap();
     let unit = include_str!("../../run/package/glocal-proxy@.service");
-    let unit = unit.replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"));
+    let unit = with_built_program(unit, directory.path());
     check_unit(&directory.path().join("glocal-proxy@plant.service"), &unit).await;
 }
 
-async fn check_unit(file: &std::path::Path, unit: &str) {
+async fn check_unit(file: &Path, unit: &str) {
     std::fs::write(file, unit).unwrap();
     for arguments in [["verify", "--man=no", "--recursive-errors=no"], ["security", "--offline=yes", "--threshold=15"]]
     {
@@ -78,7 +88,7 @@ async fn systemd_accepts_the_timer_of_backups() {
     let files = ["glocal-backup.service", "glocal-backup.timer"].map(|name| {
         let unit = std::fs::read_to_string(crate::tidy::root().join("run/package/backup").join(name)).unwrap();
         let file = directory.path().join(name);
-        std::fs::write(&file, unit.replace("/usr/bin/glocal", env!("CARGO_BIN_EXE_glocal"))).unwrap();
+        std::fs::write(&file, with_built_program(&unit, directory.path())).unwrap();
         file
     });
     let arguments = ["verify", "--man=no", "--recursive-errors=no"];

@@ -81,7 +81,7 @@ install_mosquitto() {
     unpack "$root" mosquitto || { left_out mosquitto 'apt-get does not find mosquitto'; return; }
     cat >"$root/run" <<END
 #!/bin/sh
-LD_LIBRARY_PATH=$(find "$root/usr/lib" -name '*.so*' -printf '%h\n' | sort -u | paste -sd:) exec "$root/usr/sbin/mosquitto" "\$@"
+LD_LIBRARY_PATH="$(find "$root/usr/lib" -name '*.so*' -printf '%h\n' | sort -u | paste -sd:)" exec "$root/usr/sbin/mosquitto" "\$@"
 END
     chmod +x "$root/run"
     ready mosquitto "$("$root/run" -h | sed -n 's/^mosquitto version //p')" "$root/run"

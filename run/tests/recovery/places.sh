@@ -70,11 +70,11 @@ rm "$(state_of hq)/planted"
 # Runs the command of the package's timer, with its variables and capabilities.
 as_timer() {
     local unit=$REPO/run/package/backup/glocal-backup.service command variables capabilities
-    command=$(sed -n "s|^ExecStart=/usr/bin/glocal\(.*\)/var/lib/glocal|$MESH_BIN\1$(state_of hq)|p" "$unit")
+    command=$(sed -n "s|^ExecStart=/usr/bin/glocal\(.*\)/var/lib/glocal|\"\$0\"\1$(state_of hq)|p" "$unit")
     read -ra variables < <(sed -n 's/^Environment=//p' "$unit")
     capabilities=$(sed -n '/^CapabilityBoundingSet=/ { s/.*=//; s/ *CAP_/,+/g; p }' "$unit")
     env "${variables[@]}" "BACKUPS=$MESH_DIR/backups/hq" "KEY_FILE=$MESH_DIR/backup.key" \
-        setpriv --no-new-privs --bounding-set "-all${capabilities,,}" sh -c "$command"
+        setpriv --no-new-privs --bounding-set "-all${capabilities,,}" sh -c "$command" "$MESH_BIN"
 }
 must 'the timer backs it up' as_timer
 check 'the broker can read the time of its backup' same "$(stat -c %u "$(state_of hq)/last-backup")" 65534
