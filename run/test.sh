@@ -163,6 +163,7 @@ tests() {
     can_run "systemd's check of the service" systemd-analyze || SKIPPED+=(--skip systemd_accepts_the_unit)
     can_run 'the store of a cell' postgres || SKIPPED+=(--skip on_postgres)
     can_run 'brokers on the files of a release' faketime || SKIPPED+=(--skip at_the_time_of_the_sample)
+    can_run "the logins of a release's proxy" mosquitto || SKIPPED+=(--skip a_factory_continues)
     can_run 'a cell behind a pooler' pgbouncer || SKIPPED+=(--skip behind_pgbouncer)
     start_job doc_tests
     if has_nextest; then

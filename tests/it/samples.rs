@@ -6,6 +6,7 @@ mod cell;
 mod device;
 mod devices;
 mod directories;
+mod factory;
 mod features;
 mod frames;
 mod joined;
@@ -38,6 +39,8 @@ const THIRD: &str = "b3699769";
 const FOURTH: &str = "1dc15fc1";
 /// The first release with stored MQTT sessions, backups, rekeys and forwards.
 const FIFTH: &str = "c5ed14a7";
+/// The first release with streams at every site, closed tenants, records of usage, readable exports and logins.
+const SIXTH: &str = "80bb7c47";
 
 /// Fields of answers that depend on the time of the question.
 const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
@@ -59,7 +62,7 @@ impl Sample {
         Self::copied(release, "fabric", "keys.txt")
     }
 
-    /// Returns the sample `cell`, `devices`, `joined`, `rekey` or `sites`.
+    /// Returns the sample `cell`, `devices`, `factory`, `joined`, `rekey`, `restored` or `sites`.
     fn further(release: &str, name: &str) -> Self {
         Self::copied(release, name, &format!("{name}-keys.txt"))
     }

@@ -55,7 +55,6 @@ def grow(fabric: WithSampleKeys, binary: str) -> None:
     start_with_sample_key(fabric, binary, B1)
     fabric.await_bridges(binary)
     fabric.join_agent(binary, fabric.token(binary, "--agent", "acme/hq/admin"), "boss")
-    fabric.run(binary, "context", "use", "boss")
     fabric.join_agent(binary, fabric.token(binary, "--agent", "acme/plant/thief"), "thief")
     fabric.run(binary, "revoke", "--agent", "acme/plant/thief", "--wait")
     fabric.succeeds(binary, "stream", "list", "--site", "plant", *BOSS)
@@ -157,5 +156,5 @@ def make_factory_samples(binary: str, directory: Path, sample: Path) -> None:
         save(directory, fabric.kinds, sample / "factory", sample / "factory-keys.txt", UNSAVED)
 
         restore_controller(fabric, binary, sample)
-        pack_store(fabric, HQ, sample / "restored-hq.tar.gz")
+        # The restore has given the store a random key, so only the other files are saved.
         save(directory, fabric.kinds, sample / "restored", sample / "restored-keys.txt", UNSAVED)

@@ -12,7 +12,7 @@ use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{FIFTH, FIRST, FOURTH, SECOND, Sample, THIRD};
+use super::{FIFTH, FIRST, FOURTH, SECOND, SIXTH, Sample, THIRD, saved};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
@@ -138,7 +138,7 @@ fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
 
 #[test]
 fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
-    for release in [SECOND, THIRD, FOURTH, FIFTH] {
+    for release in [SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
         has_the_sections_of_the_second_layout(&Sample::of(release));
     }
 }
@@ -169,14 +169,14 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
         consumers_max: 50,
         ..StreamTerms::new(node("global/hub"))
     });
-    if [FOURTH, FIFTH].contains(&sample.release.as_str()) {
+    if [FOURTH, FIFTH, SIXTH].contains(&sample.release.as_str()) {
         acme.grants.insert(1, grant("prices", "beta", "request", "prices.>"));
         let broker = StreamTerms::new(node("west/broker"));
         let terms = StreamTerms { stream_bytes: 32 * MIB, streams_max: 10, consumers_max: 30, ..broker };
         acme.set_sites(vec![Site { name: SiteName::parse("plant").unwrap(), terms }]);
         assert_eq!(sample.section("acme").critical_types(), [5]);
     }
-    if sample.release == FIFTH {
+    if [FIFTH, SIXTH].contains(&sample.release.as_str()) {
         acme.set_mqtt(Some(MqttTerms::default()));
     }
     assert_eq!(sample.section("acme"), acme);
@@ -185,7 +185,7 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
 
 #[test]
 fn a_stored_bundle_keeps_changes_of_administrators_and_awaited_sections() {
-    for release in [SECOND, THIRD, FOURTH, FIFTH] {
+    for release in [SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
         has_the_change_of_lena(&Sample::of(release));
     }
 }
@@ -218,7 +218,7 @@ fn each_broker_has_its_sections_before_and_after_a_renewal() {
 
 #[test]
 fn sections_with_extensions_have_the_contents_of_the_plan() {
-    for release in [THIRD, FOURTH, FIFTH] {
+    for release in [THIRD, FOURTH, FIFTH, SIXTH] {
         has_own_cas_members_and_cells(release);
     }
     let gamma = Sample::further(FOURTH, "sites").section("gamma");
@@ -247,7 +247,13 @@ fn has_own_cas_members_and_cells(release: &str) {
 
 #[test]
 fn the_extensions_6_to_11_have_the_contents_of_the_plan() {
-    let sample = Sample::further(FIFTH, "devices");
+    for release in [FIFTH, SIXTH] {
+        has_the_extensions_6_to_11(release);
+    }
+}
+
+fn has_the_extensions_6_to_11(release: &str) {
+    let sample = Sample::further(release, "devices");
     let removed = sample.section_with_nonce("gamma").predecessor_removed(&tenant("gamma")).unwrap();
     assert!((0..3600).contains(&(sample.now.0 - removed.0)), "{removed:?}");
 
@@ -267,7 +273,23 @@ fn the_extensions_6_to_11_have_the_contents_of_the_plan() {
     }
     assert_eq!(acme.metered_edges().collect::<Vec<_>>(), ["hub-east"]);
     // Both differ from their defaults, because the tenant of the cell is sealed.
-    assert!(!acme.compresses() && Sample::further(FIFTH, "cell").section("acme").compresses());
+    assert!(!acme.compresses() && Sample::further(release, "cell").section("acme").compresses());
+}
+
+#[test]
+fn a_tenant_that_the_plan_has_closed_allows_nothing() {
+    let rules = Sample::further(SIXTH, "devices").section("gamma").rules;
+    let rules: Vec<_> = rules.iter().map(|rule| (rule.deny, rule.write, rule.filter.as_str())).collect();
+    assert_eq!(rules, [(false, false, "$JS.FC.NOBODY"), (false, true, "$JS.FC.NOBODY")]);
+}
+
+#[test]
+fn retired_cas_stay_known_as_stolen() {
+    let file = glocal_fabric::bundle::read(&saved(SIXTH, "rekey-stolen.glocal")).unwrap();
+    let bundle = glocal_fabric::bundle::unverified(&file).unwrap();
+    let stolen: Vec<_> = bundle.section("acme").unwrap().revocations.iter().filter_map(Revocation::stolen_ca).collect();
+    assert_eq!(stolen.len(), 2, "one for each region");
+    assert!(stolen.into_iter().all(|issuer| bundle.is_stolen(&tenant("acme"), issuer)));
 }
 
 /// A re-signer encodes the head that it has read, with new dates.

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::device::Port;
 use super::running::Running;
-use super::{FIFTH, FOURTH, Sample, THIRD, assert_keeps, features, large_value, saved, saved_json, sessions};
+use super::{FIFTH, FOURTH, SIXTH, Sample, THIRD, assert_keeps, features, large_value, saved, saved_json, sessions};
 use crate::tidy::root;
 
 const TURN_PORT: u16 = 31459;
@@ -60,7 +60,7 @@ fn request(cell: &Running, subject: &str, body: &str) -> String {
 
 #[test]
 fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample() {
-    for (release, schema) in [(THIRD, "1"), (FOURTH, "2"), (FIFTH, "3")] {
+    for (release, schema) in [(THIRD, "1"), (FOURTH, "2"), (FIFTH, "3"), (SIXTH, "3")] {
         let mut cell = Running::new(Sample::further(release, "cell"), TURN_PORT);
         let server = Server { dir: cell.sample.path("database"), offset_s: cell.offset_s };
         let store = format!("stream_store={}", server.restore(release));
@@ -75,7 +75,7 @@ fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample()
         if release != THIRD {
             features::a_local_source_continues(&cell);
         }
-        if release == FIFTH {
+        if [FIFTH, SIXTH].contains(&release) {
             let port = Port { mesh: &cell, number: MQTT_PORT, agent: "alice" };
             sessions::continue_at(port, "home", &saved_json(release, "cell-devices.json"));
         }

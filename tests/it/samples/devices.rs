@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::device::Port;
 use super::running::Running;
-use super::{FIFTH, Sample, saved, saved_json, sessions};
+use super::{FIFTH, SIXTH, Sample, saved, saved_json, sessions};
 
 const TURN_PORT: u16 = 31529;
 const HOME_MQTT_PORT: u16 = 31527;
@@ -21,26 +21,32 @@ const SITE_STATE: &str = "nodes/east-broker/state";
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn stored_sessions_continue_from_stores_exports_and_backups() {
-    let stored = started_with_stores();
+    for release in [FIFTH, SIXTH] {
+        continue_from_stores_exports_and_backups(release);
+    }
+}
+
+fn continue_from_stores_exports_and_backups(release: &str) {
+    let stored = started_with_stores(release);
     have_their_sessions(&stored, [HOME_STATE, SITE_STATE]);
     the_forward_continues(&stored);
     let status = stored.json(&["status", "--state-dir", HOME_STATE]);
     assert!(status["backup"]["at"].is_i64(), "{}", status["backup"]);
     drop(stored);
 
-    have_their_sessions(&started_with_exports(), [HOME_STATE, SITE_STATE]);
+    have_their_sessions(&started_with_exports(release), [HOME_STATE, SITE_STATE]);
 
-    let restored = started_with_backups();
+    let restored = started_with_backups(release);
     have_their_sessions(&restored, ["home", "plant"]);
     the_forward_continues(&restored);
 }
 
-fn sample() -> Running {
-    Running::new(Sample::further(FIFTH, "devices"), TURN_PORT)
+fn sample(release: &str) -> Running {
+    Running::new(Sample::further(release, "devices"), TURN_PORT)
 }
 
-fn started_with_stores() -> Running {
-    let mut mesh = sample();
+fn started_with_stores(release: &str) -> Running {
+    let mut mesh = sample(release);
     mesh.sample.unpack("devices-home", HOME_STATE);
     mesh.sample.unpack("devices-plant", SITE_STATE);
     mesh.start(&["-c", HOME_CONFIG]);
@@ -49,13 +55,13 @@ fn started_with_stores() -> Running {
 }
 
 /// Each broker imports alone. Otherwise, the second import would replace the messages that the first store has sent meanwhile.
-fn started_with_exports() -> Running {
-    let mut mesh = sample();
+fn started_with_exports(release: &str) -> Running {
+    let mut mesh = sample(release);
     for (store, config, state_dir) in [("plant", SITE_CONFIG, SITE_STATE), ("home", HOME_CONFIG, HOME_STATE)] {
         mesh.kill_brokers();
         mesh.start(&["-c", config]);
         mesh.await_success(&["status", "--state-dir", state_dir, "--json"]);
-        let export = saved(FIFTH, &format!("devices-{store}.streams"));
+        let export = saved(release, &format!("devices-{store}.streams"));
         assert!(std::fs::read(&export).unwrap().starts_with(b"glocal-streams-4"));
         let options = ["--replace", "--key-file", "export.key", "--state-dir", state_dir];
         mesh.text(&[&["stream", "import", "acme", export.to_str().unwrap()], &options[..]].concat());
@@ -65,13 +71,13 @@ fn started_with_exports() -> Running {
 }
 
 /// The home's backup is a directory, and the site's has passed a pipe. The brokers have no other files.
-fn started_with_backups() -> Running {
-    let mut mesh = sample();
+fn started_with_backups(release: &str) -> Running {
+    let mut mesh = sample(release);
     std::fs::remove_dir_all(mesh.sample.path("nodes")).unwrap();
-    let backups = saved(FIFTH, "devices-home.backups");
+    let backups = saved(release, "devices-home.backups");
     mesh.text(&["restore", backups.to_str().unwrap(), "--key-file", "export.key", "--dir", "home"]);
     let mut restore = mesh.command(&["restore", "-", "--key-file", "export.key", "--dir", "plant"]);
-    let output = restore.stdin(File::open(saved(FIFTH, "devices-plant.backup")).unwrap()).output().unwrap();
+    let output = restore.stdin(File::open(saved(release, "devices-plant.backup")).unwrap()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     mesh.start(&["-c", "home/node.toml"]);
     mesh.start(&["-c", "plant/node.toml"]);
@@ -79,7 +85,7 @@ fn started_with_backups() -> Running {
 }
 
 fn have_their_sessions(mesh: &Running, state_dirs: [&str; 2]) {
-    let recorded = saved_json(FIFTH, "devices.json");
+    let recorded = saved_json(&mesh.sample.release, "devices.json");
     let [home, site] = [HOME_MQTT_PORT, SITE_MQTT_PORT].map(|number| Port { mesh, number, agent: "alice" });
     sessions::continue_at(home, "home", &recorded);
     sessions::continue_at(site, "plant", &recorded);
@@ -87,6 +93,10 @@ fn have_their_sessions(mesh: &Running, state_dirs: [&str; 2]) {
     sessions::cross_after_the_cut(site, home, "home");
     sessions::retains(home, "plant/state", "on");
     sessions::retains(site, "home/state", "on");
+
+    if mesh.sample.release != FIFTH {
+        sessions::owed_values_arrive(home, "home");
+    }
 
     // This device has subscribed to all topics, and the rule for its fleet allows only one.
     let mut press = Port { agent: "press-7", ..site }.resume("press");

@@ -3,7 +3,7 @@
 use glocal_node::config::Config;
 
 use super::running::{Running, move_paths};
-use super::{FIFTH, FOURTH, Sample, THIRD, assert_keeps, saved_json};
+use super::{FIFTH, FOURTH, SIXTH, Sample, THIRD, assert_keeps, factory, saved_json};
 
 const TURN_PORT: u16 = 31439;
 
@@ -34,7 +34,7 @@ fn tokens_keep_their_states(fabric: &Running) {
 
 #[test]
 fn a_joined_fabric_continues_at_the_time_of_the_sample() {
-    for release in [THIRD, FOURTH, FIFTH] {
+    for release in [THIRD, FOURTH, FIFTH, SIXTH] {
         continues(Running::new(Sample::further(release, "joined"), TURN_PORT));
     }
 }
@@ -59,6 +59,9 @@ fn continues(mut fabric: Running) {
     assert!(fabric.error(&["whoami", "--context", "thief"]).contains("revoked"));
 
     tokens_keep_their_states(&fabric);
+    if fabric.sample.release == SIXTH {
+        factory::its_export_is_imported(&fabric);
+    }
 
     let certificate = || std::fs::read(fabric.sample.path("contexts/keys/press/agent.pem")).unwrap();
     let before = certificate();

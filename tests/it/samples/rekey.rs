@@ -7,7 +7,7 @@ use glocal_fabric::pki;
 use serde_json::Value;
 
 use super::running::Running;
-use super::{FIFTH, Sample, saved};
+use super::{FIFTH, SIXTH, Sample, saved};
 use crate::support::eventually_blocking;
 
 const TURN_PORT: u16 = 31549;
@@ -17,13 +17,12 @@ const DAY_S: i64 = 86_400;
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_rekey_is_finished_at_the_time_of_the_sample() {
-    the_others_follow(sample());
-    an_interrupted_finish_is_completed(sample());
-    a_restored_controller_finishes(sample());
-}
-
-fn sample() -> Running {
-    Running::new(Sample::further(FIFTH, "rekey"), TURN_PORT)
+    for release in [FIFTH, SIXTH] {
+        let sample = || Running::new(Sample::further(release, "rekey"), TURN_PORT);
+        the_others_follow(sample());
+        an_interrupted_finish_is_completed(sample());
+        a_restored_controller_finishes(sample());
+    }
 }
 
 fn the_others_follow(mut fabric: Running) {
@@ -60,7 +59,7 @@ fn the_others_follow(mut fabric: Running) {
 /// The release was killed after it had written the journal.
 fn an_interrupted_finish_is_completed(mut fabric: Running) {
     let journal = fabric.sample.path("hq/fabric/rekey-journal.toml");
-    std::fs::copy(saved(FIFTH, "rekey-journal.toml"), &journal).unwrap();
+    std::fs::copy(saved(&fabric.sample.release, "rekey-journal.toml"), &journal).unwrap();
     // Without the journal, the command would refuse because of those that are behind.
     finish(&fabric, &[]).unwrap();
     assert!(!journal.exists());
@@ -70,7 +69,12 @@ fn an_interrupted_finish_is_completed(mut fabric: Running) {
 
 fn a_restored_controller_finishes(mut fabric: Running) {
     std::fs::remove_dir_all(fabric.sample.path("hq")).unwrap();
-    fabric.text(&["restore", saved(FIFTH, "rekey-hq.backup").to_str().unwrap(), "--key-file", "export.key"]);
+    fabric.text(&[
+        "restore",
+        saved(&fabric.sample.release, "rekey-hq.backup").to_str().unwrap(),
+        "--key-file",
+        "export.key",
+    ]);
     is_in_the_overlap(&fabric);
     finish(&fabric, &["--force"]).unwrap();
     start_controller_and_b1(&mut fabric);

@@ -44,8 +44,13 @@ impl Running {
 
     /// Starts a broker with the arguments of `glocal run`.
     pub(super) fn start(&mut self, arguments: &[&str]) {
+        self.spawn(&[&["run"], arguments].concat());
+    }
+
+    /// Starts a command that keeps running, and that ends with the brokers.
+    pub(super) fn spawn(&mut self, arguments: &[&str]) {
         let log = File::options().create(true).append(true).open(self.sample.path("brokers.log")).unwrap();
-        let broker = self.command(&[&["run"], arguments].concat()).stdout(Stdio::null()).stderr(log).spawn();
+        let broker = self.command(arguments).stdout(Stdio::null()).stderr(log).spawn();
         self.brokers.push(broker.unwrap());
     }
 

@@ -2,7 +2,7 @@
 
 use glocal_client::{ConnectOptions, OpenError, PemSource, Sealer};
 
-use super::{FIFTH, FOURTH, Sample, THIRD, saved};
+use super::{FIFTH, FOURTH, SIXTH, Sample, THIRD, saved};
 
 fn sealer(sample: &Sample, agent: &str) -> Sealer {
     let file = |name: String| PemSource::File(sample.path(&name));
@@ -14,7 +14,7 @@ fn sealer(sample: &Sample, agent: &str) -> Sealer {
 
 #[test]
 fn an_envelope_opens_for_its_recipients() {
-    for release in [THIRD, FOURTH, FIFTH] {
+    for release in [THIRD, FOURTH, FIFTH, SIXTH] {
         opens_only_for_its_recipients(release);
     }
 }

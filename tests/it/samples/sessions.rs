@@ -2,10 +2,14 @@
 //!
 //! A new message follows each queue. So a message that is delivered twice fails a test, without any wait.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::device::Port;
 use super::large_value;
+
+const OWED_VALUES: usize = 300;
 
 /// Checks the sessions of the store `home` or `plant`. `recorded` has the packet ids of the open exchanges, by store.
 pub(super) fn continue_at(port: Port<'_>, store: &str, recorded: &Value) {
@@ -51,6 +55,15 @@ fn the_will_is_published_once(port: Port<'_>, topic: &str) {
     watcher.gets(topic, &[("gone", 1)]);
     port.resume("dying").publish(topic, "new", 1);
     watcher.gets(topic, &[("new", 1)]);
+}
+
+/// The subscriber has left when few of the retained values had reached its queue.
+pub(super) fn owed_values_arrive(port: Port<'_>, store: &str) {
+    let mut missing: BTreeSet<_> = (0..OWED_VALUES).map(|number| format!("{store}/values/{number}")).collect();
+    let mut latecomer = port.resume_with_properties("latecomer");
+    while !missing.is_empty() {
+        missing.remove(&latecomer.receive().topic);
+    }
 }
 
 pub(super) fn retains(port: Port<'_>, topic: &str, value: &str) {

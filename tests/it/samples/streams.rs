@@ -20,7 +20,7 @@ use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
 
-use super::{FIFTH, FOURTH, SECOND, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
+use super::{FIFTH, FOURTH, SECOND, SIXTH, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
 use crate::fixtures::tenant;
 
 const TENANT: TenantKey = TenantKey(0);
@@ -104,7 +104,7 @@ impl Site {
         let mut home = Home::default();
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
         // Since 0.7.0, a schedule names its publisher. Earlier ones must run without any rights.
-        if sample.release == FIFTH {
+        if [FIFTH, SIXTH].contains(&sample.release.as_str()) {
             home.set_rights(TENANT, Arc::new(Everything));
         }
         Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }
@@ -230,7 +230,7 @@ async fn an_export_has_its_contents_and_continues() {
 #[tokio::test]
 async fn a_store_with_log_and_segments_continues_after_a_stop_and_after_a_kill() {
     let ends = |release| [(release, "stopped"), (release, "killed")];
-    for (release, end) in [THIRD, FOURTH, FIFTH].into_iter().flat_map(ends) {
+    for (release, end) in [THIRD, FOURTH, FIFTH, SIXTH].into_iter().flat_map(ends) {
         has_the_recorded_contents_and_continues(Site::unpacked(release, end, "acme")).await;
         let last_answered = Site::unpacked(release, end, "beta").last_payload("events", "events.last").await;
         assert_eq!(last_answered.unwrap(), large_value().as_bytes(), "{release} {end}");
@@ -252,7 +252,7 @@ fn start_of_second_generation(log: &[u8]) -> usize {
 /// Each message is lost with its generation, so no checkpoint has stored it.
 #[tokio::test]
 async fn both_generations_of_a_log_are_replayed() {
-    for release in [FOURTH, FIFTH] {
+    for release in [FOURTH, FIFTH, SIXTH] {
         replays_both_generations(release).await;
     }
 }
@@ -276,9 +276,9 @@ async fn replays_both_generations(release: &str) {
 
 #[tokio::test]
 async fn exports_of_the_versions_2_and_4_have_their_contents_and_continue() {
-    for (release, start) in [(THIRD, b"glocal-streams-2"), (FOURTH, b"glocal-streams-2"), (FIFTH, b"glocal-streams-4")]
-    {
-        assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(start));
+    for (release, version) in [(THIRD, 2), (FOURTH, 2), (FIFTH, 4), (SIXTH, 4)] {
+        let start = format!("glocal-streams-{version}");
+        assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(start.as_bytes()));
         has_the_recorded_contents_and_continues(Site::imported(release).await).await;
     }
 }
