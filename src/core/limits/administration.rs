@@ -15,6 +15,8 @@ pub const TENANT_REQUEST_SECONDS_MAX: i64 = 300;
 pub const TENANT_REQUEST_PAUSE_MS: u64 = 100;
 /// Number of changes that one tenant may make at once.
 pub const TENANT_CHANGES_BURST: u64 = 5;
+/// Maximum number of new revocations in a refused change that does not count. The controller looks each name up on its disk.
+pub const TENANT_FREE_REVOCATIONS_MAX: usize = 100;
 /// Time in which a tenant earns one further change, in seconds: each one spreads to all brokers.
 pub const TENANT_CHANGE_SECONDS: u64 = 60;
 /// Least pause between two bundles with changes of tenants, in milliseconds. Changes that arrive meanwhile share the next bundle.

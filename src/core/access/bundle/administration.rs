@@ -13,7 +13,7 @@ use std::collections::HashSet;
 
 use super::{AgentRule, Bundle, BundleError, Filled, Grant, PlaceholderError, Revocation, Section, SectionDigest};
 use crate::access::identity::{Principal, Role};
-use crate::limits::TENANT_REQUEST_SECONDS_MAX;
+use crate::limits::{TENANT_FREE_REVOCATIONS_MAX, TENANT_REQUEST_SECONDS_MAX};
 use crate::name::{NodeId, REPLY_TOKEN, RawName};
 use crate::time::UnixTime;
 
@@ -142,20 +142,32 @@ impl TenantRequest {
     }
 
     /// Returns the new revocations that mean all certificates so far, one for each name. Their date has reached the sender's clock.
+    /// It leaves out the regions that the tenant lacks, so that nobody searches them for certificates.
     #[must_use]
     pub fn revocations_until_now(&self, section: &Section) -> Vec<Revocation> {
         let Some(change) = &self.change else { return Vec::new() };
+        let regions: HashSet<_> = section.issuers.iter().flat_map(|issuer| &issuer.regions).collect();
         let mut names = HashSet::new();
         let mut found = Vec::new();
         for revocation in section.lacking(&change.part.revocations) {
             if let Revocation::IssuedBefore { region, agent, before } = revocation
                 && before.0 >= self.at.0.saturating_sub(PREPARATION_SECONDS)
+                && regions.contains(region)
                 && names.insert((region, agent))
             {
                 found.push(revocation.clone());
             }
         }
         found
+    }
+
+    /// Returns true if the change counts against its tenant's rate even if it is refused, because its check is much work.
+    #[must_use]
+    pub fn is_costly(&self, section: &Section) -> bool {
+        let Some(change) = &self.change else { return false };
+        let is_of_region = |one: &Revocation| matches!(one, Revocation::IssuedBefore { agent: None, .. });
+        section.lacking(&change.part.revocations).nth(TENANT_FREE_REVOCATIONS_MAX).is_some()
+            || self.revocations_until_now(section).iter().any(is_of_region)
     }
 }
 

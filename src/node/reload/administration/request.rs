@@ -74,7 +74,7 @@ async fn answer(
             check_releases(context, tenant).await?;
         }
         let until_now = request.revocations_until_now(section);
-        submit(context, sender, change, until_now).await?;
+        submit(context, sender, change, until_now, request.is_costly(section)).await?;
     }
     let bundle = Arc::clone(context.trust().bundle());
     let found = bundle.section(tenant.as_str()).zip(bundle.section_digest(tenant.as_str()));
@@ -131,6 +131,7 @@ async fn submit(
     sender: &Principal,
     change: TenantChange,
     until_now: Vec<Revocation>,
+    is_costly: bool,
 ) -> Result<(), String> {
     let administration = &context.reloader.resigner().ok_or("this broker does not sign rules")?.administration;
     let now = context.clock.now();
@@ -143,7 +144,6 @@ async fn submit(
         .take(TENANT_CHANGE_SECONDS, now);
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
-    let searches_region = until_now.iter().any(|one| matches!(one, Revocation::IssuedBefore { agent: None, .. }));
     let further = missed_by(context, sender.tenant(), until_now).await?;
     let (done, result) = oneshot::channel();
     administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, further, done });
@@ -151,9 +151,8 @@ async fn submit(
         () = context.stop.cancelled() => Err("the broker that signs the rules is stopping".to_owned()),
         result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),
     };
-    // A refused change is free, unless it has made the controller read the certificates of a whole region.
     if result.is_err()
-        && !searches_region
+        && !is_costly
         && let Some(rate) = administration.rates.lock().get_mut(sender.tenant())
     {
         rate.refund(TENANT_CHANGE_SECONDS);

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::access::bundle::Head;
+use crate::access::bundle::{Head, IssuerEntry};
 use crate::access::identity::KeyId;
 use crate::fixtures::{filter, grant, label, node, principal, section};
 
@@ -12,6 +12,7 @@ const DIGEST: SectionDigest = [1; 32];
 fn bundle(change: impl FnOnce(&mut Section)) -> Bundle {
     let mut acme = section("acme", &[]);
     acme.administrators.agents = vec![node("r/alice")];
+    acme.issuers = vec![IssuerEntry { key: KeyId([2; 32]), regions: vec![label("r")] }];
     change(&mut acme);
     let mut head = Head::empty(label("demo"), UnixTime(0), UnixTime(2_000));
     head.roots = vec![KeyId([1; 32])];
@@ -111,6 +112,29 @@ fn only_new_revocations_that_reach_the_time_of_their_request_mean_all_certificat
     let further = revoked("bob", 99_999);
     let section = bundle.changed(&alice(), &change, std::slice::from_ref(&further), NOW).unwrap();
     assert!(section.revocations.contains(&further));
+}
+
+#[test]
+fn invented_regions_are_not_searched_and_many_names_are_charged() {
+    let bundle = bundle(|_| {});
+    let section = bundle.section("acme").unwrap();
+    let judge = |count: usize, region: fn(usize) -> String, agent: fn(usize) -> Option<String>| {
+        let revocation = |number| Revocation::IssuedBefore {
+            region: label(&region(number)),
+            agent: agent(number).map(|agent| label(&agent)),
+            before: NOW,
+        };
+        let part = TenantPart { revocations: (0..count).map(revocation).collect(), ..TenantPart::default() };
+        let request = TenantRequest { at: NOW, change: Some(TenantChange { base: DIGEST, part }) };
+        (request.revocations_until_now(section).len(), request.is_costly(section))
+    };
+    let (invented, own) = (|number| format!("r{number}"), |_| "r".to_owned());
+    let named = |number| Some(format!("a{number}"));
+    assert_eq!(judge(6_000, invented, |_| None), (0, true));
+    assert_eq!(judge(6_000, invented, named), (0, true));
+    assert_eq!(judge(101, own, named), (101, true));
+    assert_eq!(judge(100, own, named), (100, false));
+    assert_eq!(judge(1, own, |_| None), (1, true));
 }
 
 #[test]
