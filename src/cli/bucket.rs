@@ -219,10 +219,12 @@ impl Buckets<'_> {
     /// Deletes a bucket. On a terminal, it asks first.
     pub(super) async fn delete(self, bucket: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
-        let mirror =
-            self.home.streams.bucket_info(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?.mirror;
+        let info =
+            self.home.streams.bucket_info(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
+        let stream = self.home.info_if_told(&info.stream).await;
         self.home.streams.delete_bucket(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
-        copies::warn_of_consumers(&mirror);
+        copies::warn_of_consumers(&info.mirror);
+        at_sites::warn_of_namesakes(self.home, stream.as_ref());
         self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.placed(bucket)))
     }
 

@@ -14,6 +14,7 @@ use glocal_controller::issuer::Issuer;
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_fabric::apply::now;
+use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::{join, some};
 use glocal_fabric::{Action, ApplyError, Plan, pki};
 use glocal_node::ops::protocol::status::Status;
@@ -81,6 +82,7 @@ pub(crate) struct Control {
     root_key: Option<Vec<u8>>,
     is_upgraded: bool,
     wait: WaitArgs,
+    consent: Consent,
 }
 
 impl ChangeArgs {
@@ -121,14 +123,26 @@ impl ChangeArgs {
             root_key,
             is_upgraded: self.upgraded,
             wait: self.wait,
+            consent: Consent::default(),
         })
     }
 }
 
 impl Control {
+    /// Returns the controller for changes with these accepted hazards.
+    pub(crate) fn with(self, consent: Consent) -> Self {
+        Self { consent, ..self }
+    }
+
+    /// Returns the value of `--wait`.
+    pub(crate) const fn wait(&self) -> Option<Duration> {
+        self.wait.wait
+    }
+
     /// Returns a change that alters nothing yet.
     pub(crate) fn change(&self) -> Change {
-        Change { root_key: self.root_key.clone(), is_upgraded: self.is_upgraded, ..Change::default() }
+        let (root_key, consent) = (self.root_key.clone(), self.consent.clone());
+        Change { root_key, consent, is_upgraded: self.is_upgraded, ..Change::default() }
     }
 
     fn check_root_key(&self, file: Option<&Path>) -> anyhow::Result<()> {
@@ -238,6 +252,7 @@ pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
         ChangeError::Apply(ApplyError::NeedsRootKey(_)) => {
             with_hint(error.into(), "nothing was changed; pass the root's key with --root-key FILE")
         }
+        ChangeError::Apply(ApplyError::Hazards(hazards)) => crate::consent::refused(&hazards),
         ChangeError::Plan(_) => {
             with_hint(error.into(), "nothing was changed; line numbers count in the plan with this change")
         }

@@ -24,6 +24,7 @@ use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::device::KeyKind;
 use glocal_enroll::{Applicant, EnrollError, Renewal, Token, renew, renew_if_needed, with_proxy};
 use glocal_fabric::plan::{label_name, tenant_name};
+use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
 
 use self::folder::Folder;
@@ -219,9 +220,13 @@ fn note_what_stays(args: &Args, known: &[&Folder]) {
 /// Revokes the names of `--replace`, and deletes their folders. They then count as new devices.
 fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder]) -> anyhow::Result<()> {
     let places = Vec::from_iter(args.replace.iter().map(|name| NodeId::new(region.clone(), name.clone())));
+    if let Some(actor) = args.actor.actor().ok().filter(|_| !places.is_empty()) {
+        refuse_administrators(&actor, tenant, &places)?;
+    }
     if !places.is_empty() && !args.dry_run {
         folder::prepare(&args.out)?;
-        let revoked = revoke::group::revoke(&args.actor.actor()?, tenant, &places, WaitArgs::default())?;
+        let revoked =
+            revoke::group::revoke(&args.actor.actor()?, tenant, &places, &Consent::default(), WaitArgs::default())?;
         if let Some(open) = revoked.open.filter(|open| !open.is_empty()) {
             complain(
                 "warning",
@@ -234,6 +239,22 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
         folder.forget(args.dry_run)?;
     }
     Ok(())
+}
+
+/// The token of this command enrols no administrator, so its name would be revoked and get no new key.
+fn refuse_administrators(actor: &Actor, tenant: &TenantId, places: &[NodeId]) -> anyhow::Result<()> {
+    let administrators = match actor {
+        Actor::Operator(control) => {
+            let bundle = control.installation.as_owner(|| Ok(control.directory.bundle()?))?;
+            bundle.section(tenant.as_str()).map(|section| section.administrators.agents.clone()).unwrap_or_default()
+        }
+        Actor::Administrator(options) => block_on(async { Ok(crate::reach::administrators(options).await) })?,
+    };
+    let Some(place) = places.iter().find(|place| administrators.contains(place)) else { return Ok(()) };
+    Err(usage(
+        format!("--replace: {tenant}/{place} is an administrator"),
+        "nothing was changed; use 'glocal revoke --agent', and then a token of the operator",
+    ))
 }
 
 fn place(text: &str, actor: Option<&Actor>) -> anyhow::Result<(TenantId, Label)> {

@@ -15,6 +15,7 @@ use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan,
 use serde_json::{Value, json};
 
 use self::show::{show, texts};
+use super::consent::{self, ConsentArgs};
 use super::failure::{new_path, with_hint};
 use super::output::{self, Out};
 use super::sites;
@@ -114,13 +115,16 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         /// File of the plan; the controller's own by default.
         file: Option<PathBuf>,
         /// Output directory; created if missing.
-        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "root_key", "upgraded", "wait"])]
+        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "force", "root_key", "upgraded", "wait"])]
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
         /// Asks no question: confirms the plan after a restore, and removes the tenants, brokers, edges and CAs that it lacks.
         #[arg(short, long)]
         yes: bool,
+        /// Removes sites although messages may be left there.
+        #[arg(long)]
+        force: bool,
         /// Checks the plan, shows the changes, and makes none.
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
@@ -197,6 +201,8 @@ struct ApplyArgs {
     /// Gives these sealed tenants new keys.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
     rotate: Vec<TenantId>,
+    #[command(flatten)]
+    consent: ConsentArgs,
 }
 
 impl From<ApplyArgs> for Options {
@@ -206,7 +212,7 @@ impl From<ApplyArgs> for Options {
             (false, true) => Renew::Planned,
             (false, false) => Renew::Nothing,
         };
-        Self { above: args.above, renew, rotate: args.rotate, running: None }
+        Self { above: args.above, renew, rotate: args.rotate, running: None, consent: args.consent.consent() }
     }
 }
 
@@ -240,8 +246,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Apply { options: ApplyArgs { renew_all: true, .. }, .. } => {
             Err(super::usage("--renew-all needs --out", "with a controller, give these clients tokens instead"))
         }
-        Command::Apply { file, options, yes, dry_run, common, .. } => {
-            running::apply::run(file.as_deref(), options.into(), (yes, dry_run), &common)
+        Command::Apply { file, options, yes, force, dry_run, common, .. } => {
+            let mode = running::apply::Mode { is_confirmed: yes, is_forced: force, is_dry: dry_run };
+            running::apply::run(file.as_deref(), options.into(), mode, &common)
         }
         Command::Add(add) => running::add(add),
         Command::Remove(args) => running::remove(&args),
@@ -287,6 +294,7 @@ fn all_at_once(lines: &str, hint: &str) -> anyhow::Error {
 
 fn refused(error: &glocal_fabric::ApplyError) -> anyhow::Error {
     let hint = match error {
+        glocal_fabric::ApplyError::Hazards(hazards) => return consent::refused(hazards),
         glocal_fabric::ApplyError::Conflicts(_) | glocal_fabric::ApplyError::NeedsRootKey(_) => {
             "nothing was written; existing files are never overwritten"
         }

@@ -19,6 +19,7 @@ mod check;
 mod clients;
 mod completions;
 mod connect;
+mod consent;
 mod context;
 mod context_store;
 mod control;
@@ -26,6 +27,7 @@ mod cuts;
 mod demo;
 mod disconnect;
 mod edges;
+mod effects;
 mod enrol;
 mod fabric;
 mod failure;
@@ -230,7 +232,11 @@ fn command(version: &'static str) -> clap::Command {
 /// Parses the command line and runs the subcommand.
 #[must_use]
 pub fn main(version: &'static str) -> ExitCode {
-    let cli = match command(version).try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
+    let parse = |matches| {
+        output::set_on_closed_pipe(effects::on_closed_pipe(&matches));
+        Cli::from_arg_matches(&matches)
+    };
+    let cli = match command(version).try_get_matches().and_then(parse) {
         Ok(cli) => cli,
         Err(error) => {
             // clap returns help and version as errors, but they are successes.

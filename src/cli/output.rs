@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::process::ExitCode;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 pub(crate) use glocal_core::text::printable as escape;
 use glocal_core::text::{printable_json, printable_lines};
@@ -22,6 +22,24 @@ impl std::fmt::Display for PipeClosed {
 }
 
 impl std::error::Error for PipeClosed {}
+
+/// Behaviour of a command when the reader of standard output has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnClosedPipe {
+    /// It ends with success.
+    End,
+    /// It goes on without output.
+    GoOn,
+    /// It fails.
+    Fail,
+}
+
+static ON_CLOSED_PIPE: OnceLock<OnClosedPipe> = OnceLock::new();
+
+/// Sets the behaviour of this process. Only the first call counts.
+pub(crate) fn set_on_closed_pipe(behaviour: OnClosedPipe) {
+    ON_CLOSED_PIPE.get_or_init(|| behaviour);
+}
 
 /// Buffered standard output.
 pub(crate) struct Out(BufWriter<io::Stdout>);
@@ -53,12 +71,12 @@ impl Out {
 
     /// Writes unchanged bytes. They must be safe for a terminal.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        self.0.write_all(bytes).map_err(stdout_error)
+        self.0.write_all(bytes).or_else(on_error)
     }
 
     /// Writes the buffer to standard output.
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
-        self.0.flush().map_err(stdout_error)
+        self.0.flush().or_else(on_error)
     }
 
     /// Writes the buffer, and returns the exit code for success.
@@ -93,10 +111,11 @@ pub(crate) fn print(
     out.finish()
 }
 
-fn stdout_error(error: io::Error) -> anyhow::Error {
-    match error.kind() {
-        io::ErrorKind::BrokenPipe => PipeClosed.into(),
-        _ => anyhow::Error::new(error).context("cannot write to standard output"),
+fn on_error(error: io::Error) -> anyhow::Result<()> {
+    match (error.kind(), ON_CLOSED_PIPE.get()) {
+        (io::ErrorKind::BrokenPipe, None | Some(OnClosedPipe::End)) => Err(PipeClosed.into()),
+        (io::ErrorKind::BrokenPipe, Some(OnClosedPipe::GoOn)) => Ok(()),
+        _ => Err(anyhow::Error::new(error).context("cannot write to standard output")),
     }
 }
 

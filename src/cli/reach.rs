@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use glocal_client::ConnectOptions;
+use glocal_core::name::NodeId;
 use glocal_enroll::api::{self, Reach};
 use glocal_enroll::{Controller, EnrollError};
 
@@ -53,6 +54,13 @@ impl Reporter {
             }
         }
     }
+}
+
+/// Returns the tenant's administrators that are not revoked. Returns none if no controller names them.
+pub(super) async fn administrators(options: &ConnectOptions) -> Vec<NodeId> {
+    let Ok(controller) = Controller::of(options) else { return Vec::new() };
+    let names = ask(&controller, 0).await.map(|reach| reach.administrators).unwrap_or_default();
+    names.iter().filter_map(|name| NodeId::parse(name).ok()).collect()
 }
 
 async fn ask(controller: &Controller, version: u64) -> Result<Reach, EnrollError> {

@@ -61,7 +61,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut has_failed = false;
         for name in names()? {
             let result = renew_one(&store, &name, args.force).await;
-            has_failed |= result.is_err();
+            let is_demanded = args.force && !args.names.is_empty();
+            has_failed |= result.is_err() || (is_demanded && matches!(result, Ok(Renewal::NotRenewable)));
             show(&mut out, &name, &result, args.json)?;
         }
         if args.watch {

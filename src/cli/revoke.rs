@@ -17,10 +17,12 @@ use glocal_enroll::api::TokenInfo;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::Revocations;
 use glocal_fabric::plan::node_name;
+use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::{join, some};
 use serde_json::json;
 
-use super::control::{Control, WaitArgs, advised, tenant_id, with_tenant_id};
+use super::consent::AdministratorArgs;
+use super::control::{Control, advised, tenant_id, with_tenant_id};
 use super::failure::with_hint;
 use super::input::{agrees, is_interactive};
 use super::output::{self, complain, counted};
@@ -29,6 +31,7 @@ use super::runtime::block_on;
 use super::token::{self, Actor, Common};
 use super::{tenant, usage};
 
+mod enrolled;
 pub(super) mod group;
 
 const EXAMPLES: &str = "\
@@ -41,6 +44,7 @@ Examples:
   glocal revoke --tenant beta --crl beta.crl       for a tenant with its own CA
 
 Connections end at each broker that has the change, and the holder cannot renew. Open tokens for this name, and those that it has made, end, too.
+For a group, the exit code is 1 if the controller may not know all of its clients.
 A revocation cannot be taken back, but the name can join again with a new token.
 Away from the controller's machine, or with --context, an administrator can revoke clients of its own tenant.";
 
@@ -70,21 +74,27 @@ pub(crate) struct Args {
     #[arg(short, long, conflicts_with_all = ["broker", "tenant"])]
     yes: bool,
     #[command(flatten)]
+    consent: AdministratorArgs,
+    #[command(flatten)]
     common: Common,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { agent, broker, tenant, crl, force, enrolled_by, yes, common } = args;
+    let Args { agent, broker, tenant, crl, force, enrolled_by, yes, consent, common } = args;
+    let consent = consent.consent();
     let json = common.json;
     let prefix = agent.as_deref().and_then(|agent| agent.strip_suffix('*')).map(group::Choice::Prefix);
     if let Some(choice) = prefix.or(enrolled_by.as_deref().map(group::Choice::EnrolledBy)) {
-        return group::run(choice, yes || force, &common);
+        return group::run(choice, yes || force, &consent, &common);
     }
     if let Some(agent) = agent {
         return match common.actor()? {
-            Actor::Operator(control) => control.installation.as_owner(|| of_agent(&control, &agent, force, json)),
-            Actor::Administrator(options) => as_administrator(&options, &agent, force, common.change.wait, json),
+            Actor::Operator(control) => {
+                let control = control.with(consent);
+                control.installation.as_owner(|| of_agent(&control, &agent, force, json))
+            }
+            Actor::Administrator(options) => as_administrator(&options, &agent, force, &consent, &common),
         };
     }
     if common.connect.has_context_flag() {
@@ -93,7 +103,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             "run this on the controller's machine, without --context",
         ));
     }
-    let control = common.change.control()?;
+    let control = common.change.control()?.with(consent);
     match (broker, tenant.zip(crl)) {
         (Some(broker), _) => control.installation.as_owner(|| of_broker(&control, &broker, json)),
         (None, Some((tenant, file))) => of_crl(&control, &tenant, &file, json),
@@ -163,7 +173,8 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
     let revocations = Revocations { of_agents: [(tenant.clone(), of_agent)].into(), ..Revocations::default() };
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
-    let enrolled = consequences(&tokens, &name, &place);
+    warn_of_open_tokens(&tokens, &name);
+    let enrolled = control.decide(|issuer| Ok(issuer.enrolled(&tenant, Some(&place))?))?.names;
     let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
     let open = spread.lacking(&changed.plan, Some(&tenant));
     let revoked_brokers = spread.revoked(&changed.plan, &tenant);
@@ -184,15 +195,19 @@ fn as_administrator(
     options: &glocal_client::ConnectOptions,
     agent: &str,
     force: bool,
-    wait: WaitArgs,
-    json: bool,
+    consent: &Consent,
+    common: &Common,
 ) -> anyhow::Result<ExitCode> {
+    let (wait, json) = (common.change.wait, common.json);
     let (tenant, place) = parse_agent(agent)?;
     if let Ok(chain) = Chain::of(options) {
         check_target(chain.name(), &tenant, &place, force)?;
     }
     // The list comes first, because the administrator may revoke itself. Without a controller, there are no tokens.
-    let tokens = token::list(&Actor::Administrator(Box::new(options.clone()))).ok();
+    let actor = Actor::Administrator(Box::new(options.clone()));
+    let tokens = token::list(&actor).ok();
+    let enrolled = tokens.as_ref().and_then(|_| enrolled::find(&actor, &tenant, Some(&place)).ok());
+    let enrolled = Vec::from_iter(enrolled.into_iter().flat_map(|found| found.names));
     let reporter = block_on(Reporter::open(options, wait))?;
     if let Some(Reporter { regions, .. }) = &reporter {
         let region = place.region().to_string();
@@ -205,8 +220,8 @@ fn as_administrator(
     if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
         check_spelling(agent, tokens, Vec::new())?;
     }
-    let version = tenant::revoke(options, &tenant, || vec![all_of(&place)])?;
-    let enrolled = tokens.map(|tokens| consequences(&tokens, agent, &place)).unwrap_or_default();
+    let version = tenant::revoke(options, &tenant, consent, || vec![all_of(&place)])?;
+    warn_of_open_tokens(&tokens.unwrap_or_default(), agent);
     let open = match &reporter {
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
         None => None,
@@ -293,8 +308,8 @@ fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> a
     Err(with_hint(error, "nothing was revoked; if the name is right, pass --force"))
 }
 
-/// Warns of open tokens with which the client could join again. Returns the clients that the client's own tokens have enrolled.
-fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String> {
+/// Warns of open tokens with which the client could join again.
+fn warn_of_open_tokens(tokens: &[TokenInfo], name: &str) {
     let own = tokens.iter().filter(|token| token.enrolled.iter().any(|enrolled| enrolled == name));
     for token in own.filter(|token| token.state == "open") {
         let id = &token.id;
@@ -303,9 +318,6 @@ fn consequences(tokens: &[TokenInfo], name: &str, place: &NodeId) -> Vec<String>
             &format!("it has joined with token {id}, which is still open; 'glocal token delete {id}' ends that"),
         );
     }
-    let by_it = tokens.iter().filter(|token| token.by == Some(place.to_string()));
-    let names: BTreeSet<_> = by_it.flat_map(|token| token.enrolled.clone()).collect();
-    names.into_iter().collect()
 }
 
 fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {

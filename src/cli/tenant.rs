@@ -13,11 +13,13 @@ use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::plan::render_part;
+use glocal_fabric::safeguard::Consent;
 use serde_json::json;
 
 use self::change::{Change, Mode};
 use self::desk::Desk;
 use super::connect::{ConnectArgs, connect};
+use super::consent::{self, ConsentArgs};
 use super::control::WaitArgs;
 use super::output::{self, Out, complain};
 use super::rules::{grants_document, rules_document};
@@ -102,6 +104,8 @@ line 'base'. Without this line, it replaces every version. Revocations can only 
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
+        consent: ConsentArgs,
+        #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
         common: Common,
@@ -122,6 +126,8 @@ struct Common {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let consent =
+        if let Command::Apply { consent, .. } = &args.command { consent.consent() } else { Consent::default() };
     let (common, file, mode, wait) = match args.command {
         Command::Example => {
             let mut out = Out::new();
@@ -134,7 +140,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Apply { file, yes, wait, common, .. } => (common, file, Mode::Apply { is_confirmed: yes }, wait),
     };
     let options = common.connect.options()?;
-    let change = Change { options: &options, timeout: common.timeout, mode, wait, json: common.json };
+    let change = Change { options: &options, timeout: common.timeout, mode, wait, json: common.json, consent };
     block_on(Box::pin(change.run(&file)))
 }
 
@@ -156,10 +162,11 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
         "revocations": answer.revocations().count() as u64 + answer.left_out(),
     });
     if with_streams {
-        let home = Home::new(connect(options).await?, common.timeout, common.json);
+        let home = Home::new(connect(options.clone()).await?, common.timeout, common.json);
         let held = streams::read(&home, None).await;
         home.client.close().await;
-        let tables = streams::render(&held?);
+        let held = cautions::explain_lock_out(&options, common.timeout, held).await?;
+        let tables = streams::render(&held);
         let parsed: toml::Table = tables.parse()?;
         for (key, table) in [("streams", "stream"), ("buckets", "bucket"), ("consumers", "consumer")] {
             let entries = parsed.get(table).map_or_else(|| json!([]), |entries| json!(entries));
@@ -174,19 +181,22 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
 pub(super) fn revoke(
     options: &ConnectOptions,
     tenant: &TenantId,
+    consent: &Consent,
     revocations: impl FnOnce() -> Vec<Revocation>,
 ) -> anyhow::Result<u64> {
     block_on(async {
         let desk = Desk::open(options.clone(), REVOKE_TIMEOUT).await?;
         anyhow::ensure!(desk.tenant == *tenant, "you can revoke only clients of '{}'", desk.tenant);
-        let TenantAnswer { digest: base, mut part, .. } = desk.ask(None).await?;
+        let TenantAnswer { digest: base, part: held, .. } = desk.ask(None).await?;
         let revoked_at = now();
-        if part.revocations.is_empty() {
+        let added = revocations();
+        let mut part = held.clone();
+        part.revocations.extend_from_slice(&added);
+        consent::check_request(options, tenant, (&held, &part), consent).await?;
+        if held.revocations.is_empty() {
             let text = "from now on, only 'glocal tenant apply' changes this tenant's rules; those in the operator's plan have no effect";
             complain("note", text);
         }
-        let added = revocations();
-        part.revocations.extend_from_slice(&added);
         let answer = desk.ask(Some(TenantChange { base, part })).await;
         desk.close().await;
         // A revocation covers the whole of its second, and would also hit the token that is made next.

@@ -6,6 +6,7 @@
 //! Commands and the controller change the directory in the same way, so it does not matter whether the controller runs. A change applies
 //! the plan, and signs a bundle that supersedes the one in force. The controller then reads the result like any bundle file.
 
+mod administrators;
 pub mod agents;
 pub mod configured;
 mod differences;
@@ -28,12 +29,13 @@ use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::api::NodeSettings;
-use glocal_fabric::apply::{APPLIED_PLAN, now};
+use glocal_fabric::apply::{APPLIED_PLAN, Pause, now};
 use glocal_fabric::bundle::{self, Revocations};
 use glocal_fabric::files;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::removed::{self, Removed};
+use glocal_fabric::safeguard::Consent;
 use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, key_files};
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
@@ -129,6 +131,10 @@ pub struct Change {
     pub is_repair: bool,
     /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed other brokers' bundles.
     pub is_rekey: bool,
+    /// Hazards that the operator accepts.
+    pub consent: Consent,
+    /// Sites to pause.
+    pub pause: Option<Pause>,
 }
 
 /// A change that has passed the controller's checks.
@@ -378,8 +384,10 @@ impl Turn<'_> {
     /// Checks a change against the directory, and returns the inputs of its apply. It writes nothing.
     fn check(&self, change: Change) -> Result<Checked, ChangeError> {
         let directory = self.directory;
-        let Change { plan: new_text, mut revocations, rotate, root_key, above, is_upgraded, is_repair, is_rekey } =
-            change;
+        let Change { plan: new_text, mut revocations, rotate, root_key, above, mut consent, pause, .. } = change;
+        let Change { is_upgraded, is_repair, is_rekey, .. } = change;
+        // An interrupted change was checked at its start, and must not stop the renewal that completes it.
+        consent.is_complete |= new_text.is_none() && directory.is_unfinished();
         let above = above.unwrap_or(Above::Version(0));
         let old = directory.exists().then(|| directory.applied()).transpose()?;
         let plan = new_text.as_ref().map_or_else(|| directory.applied(), |text| directory.parse(text))?;
@@ -410,8 +418,10 @@ impl Turn<'_> {
         }
         revocations.add(&directory.amended_revocations()?);
         let is_in_doubt = is_repair || directory.is_in_doubt(&plan);
-        let running = Some(Running { in_force: directory.in_force(), revocations, root_key, is_in_doubt });
-        let options = Options { above, renew: Renew::Planned, rotate, running };
+        let administrators = directory.leaves_of_administrators(old.iter().chain([&plan]));
+        let in_force = directory.in_force();
+        let running = Some(Running { in_force, revocations, root_key, is_in_doubt, administrators, pause });
+        let options = Options { above, renew: Renew::Planned, rotate, running, consent };
         Ok(Checked { old, plan, text, removed, revokes, items, options, ends_rekey })
     }
 

@@ -6,6 +6,7 @@
 mod clients;
 mod creators;
 mod enrol;
+mod enrollers;
 mod fleets;
 mod lookup;
 mod refusal;

@@ -277,6 +277,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request
         (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
         (Method::DELETE, _, Some(id)) => administrators::delete_token(call, id.to_owned()).await,
         (Method::GET, api::CLIENTS, _) => administrators::list_clients(call).await,
+        (Method::GET, api::ENROLLED, _) => administrators::enrolled(call).await,
         (Method::GET, api::REACH, _) => administrators::reach(call).await,
         (Method::POST, api::TENANT, _) => administrators::tenant_request(call).await,
         _ => est::operation(call).await,

@@ -3,6 +3,7 @@
 mod certificates;
 mod changes;
 mod clients;
+mod enrollers;
 mod fleets;
 mod lookups;
 mod rekey;

@@ -23,6 +23,9 @@ pub const AGENTS: &str = "/glocal/v1/agents";
 pub const TOKENS: &str = "/glocal/v1/tokens";
 /// Route of the enrolled clients of an administrator's tenant.
 pub const CLIENTS: &str = "/glocal/v1/clients";
+/// Route of the clients that one administrator has enrolled. Its query is `region=<region>&name=<name>`. Without a query, the answer
+/// only says which clients the controller cannot know.
+pub const ENROLLED: &str = "/glocal/v1/enrolled";
 /// Route of signed requests about a tenant's section.
 pub const TENANT: &str = "/glocal/v1/tenant";
 /// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
@@ -44,6 +47,22 @@ pub struct Reach {
     /// Revoked brokers of the tenant. They get no version, but may still run.
     #[serde(default)]
     pub revoked: Vec<String>,
+    /// Administrators of the tenant that are not revoked, as `<region>/<name>`. Releases before 0.9.0 do not list them.
+    #[serde(default)]
+    pub administrators: Vec<String>,
+}
+
+/// Answer of [`ENROLLED`]. Names have the form `<tenant>/<region>/<name>`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrolled {
+    /// Clients with a key that the administrator's tokens have enrolled, and that is not revoked.
+    pub names: Vec<String>,
+    /// Other clients with a key that works or can renew, and whose enroller the controller does not know.
+    pub unknown: Vec<String>,
+    /// After a restore, the time until which clients may work or renew that the controller has no record of, in the form of RFC 3339.
+    pub unrecorded_until: Option<String>,
+    /// True if the tenant has a CA of its own. The controller knows none of its clients.
+    pub has_own_ca: bool,
 }
 
 /// Answer of [`TOKEN`].

@@ -12,7 +12,7 @@ use glocal_core::access::identity::certificate_facts;
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_pki::{BundleKey, Roots};
-use glocal_wire::bundle::{Envelope, encode_head, encode_section};
+use glocal_wire::bundle::{Envelope, decode_section, encode_head, encode_section};
 use rcgen::SigningKey as _;
 
 use crate::bundle::{self, BundleFileError, Revocations, merge};
@@ -77,6 +77,16 @@ impl Amendment {
     #[must_use]
     pub const fn is_changed(&self) -> bool {
         self.is_changed
+    }
+
+    /// Returns the bundle as it will be, without its new version and dates.
+    ///
+    /// # Errors
+    /// [`BundleFileError`] for invalid contents.
+    pub fn preview(&self) -> Result<Bundle, BundleFileError> {
+        let decode = |bytes: &Vec<u8>| Ok((glocal_pki::sha256(bytes), decode_section(bytes)?));
+        let sections = self.sections.iter().map(decode).collect::<Result<_, BundleFileError>>()?;
+        Ok(Bundle::assemble(self.head.clone(), sections)?)
     }
 
     /// Signs it with the bundle key of a fabric's directory. `roots` are all roots that the fabric has had.

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use glocal_core::access::bundle::{Bundle, Head, Home};
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::access::identity::LeafName;
+use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_files::{PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_wire::bundle::Envelope;
@@ -21,6 +22,7 @@ use crate::bundle::{BundleFileError, Revocations};
 pub use crate::error::ApplyError;
 use crate::files::FileError;
 use crate::plan::Plan;
+use crate::safeguard::Consent;
 
 mod prepare;
 
@@ -103,6 +105,17 @@ pub struct Options {
     pub rotate: Vec<TenantId>,
     /// State of the fabric's controller; `None` if the operator copies the files.
     pub running: Option<Running>,
+    /// Hazards that the user accepts.
+    pub consent: Consent,
+}
+
+/// Sites whose brokers admit no client of their tenant for a short time. The next apply ends it.
+#[derive(Clone, Debug)]
+pub struct Pause {
+    /// The sites, each with its tenant.
+    pub sites: Vec<(TenantId, SiteName)>,
+    /// Time at which it ends by itself.
+    pub end: UnixTime,
 }
 
 /// Inputs of an apply in the directory of a controller. Such an apply never lifts a revocation, because the plan may be an old copy.
@@ -116,6 +129,10 @@ pub struct Running {
     pub root_key: Option<Vec<u8>>,
     /// True if brokers may have revocations that the controller lacks. A renewal then keeps the start of validity, so they cover it.
     pub is_in_doubt: bool,
+    /// Certificates that administrators have got.
+    pub administrators: Vec<LeafName>,
+    /// Sites to pause.
+    pub pause: Option<Pause>,
 }
 
 impl fmt::Debug for Running {
@@ -126,7 +143,7 @@ impl fmt::Debug for Running {
 
 impl From<Above> for Options {
     fn from(above: Above) -> Self {
-        Self { above, renew: Renew::Nothing, rotate: Vec::new(), running: None }
+        Self { above, renew: Renew::Nothing, rotate: Vec::new(), running: None, consent: Consent::default() }
     }
 }
 

@@ -199,6 +199,17 @@ impl Contents {
         self.list(sections)
     }
 
+    /// Pauses sites.
+    pub(crate) fn pause(&mut self, pause: &crate::apply::Pause) -> Result<(), BundleFileError> {
+        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        for section in &mut sections {
+            let own = pause.sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
+            let own: Vec<_> = own.map(|(_, site)| site).collect();
+            section.set_pause(&own, pause.end);
+        }
+        self.list(sections)
+    }
+
     /// Returns all revocations that can cover a broker. Those in the operator's own section do, too.
     pub(crate) fn revocations_of_brokers(&self, operator: &TenantId) -> Result<Vec<Revocation>, BundleFileError> {
         let mut revocations = self.head.revocations.clone();

@@ -3,6 +3,7 @@
 use crate::bundle::BundleFileError;
 use crate::files::FileError;
 use crate::pki::PkiError;
+use crate::safeguard::Hazards;
 use glocal_core::limits::VALIDITY_DAYS_MAX;
 use std::path::PathBuf;
 
@@ -15,6 +16,9 @@ pub enum ApplyError {
     /// There are conflicts, and one of them is a certificate that needs the root's private key. Nothing was written.
     #[error("{}", one_per_line(.0))]
     NeedsRootKey(Vec<FileError>),
+    /// The change would open a closed tenant, or take its last administrator. Nothing was written.
+    #[error(transparent)]
+    Hazards(#[from] Hazards),
     /// Another apply is running in the directory.
     #[error("{0}: another 'glocal fabric apply' is running in this directory")]
     Busy(PathBuf),

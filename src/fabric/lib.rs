@@ -25,6 +25,7 @@ pub mod pki;
 pub mod plan;
 pub mod rekey;
 pub mod removed;
+pub mod safeguard;
 pub mod sign;
 mod stores;
 pub mod testing;

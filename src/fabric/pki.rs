@@ -22,6 +22,8 @@ use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
+mod encodings;
+
 /// Time between the start of validity and the issue, in seconds. It allows for different clocks.
 pub const BACKDATE_SECONDS: i64 = 300;
 /// Validity of a root, in days: ten years.
@@ -204,6 +206,14 @@ impl PublicKey {
     #[must_use]
     pub fn id(&self) -> KeyId {
         glocal_pki::key_id(&self.subject_public_key_info())
+    }
+
+    /// Returns the ids that this key has in each standard encoding, such as that of a compressed point. Returns `None` if it is in none
+    /// of them.
+    #[must_use]
+    pub fn ids_of_all_encodings(&self) -> Option<Vec<KeyId>> {
+        let ids: Vec<_> = encodings::of(self)?.iter().map(|der| glocal_pki::key_id(der)).collect();
+        ids.contains(&self.id()).then_some(ids)
     }
 }
 

@@ -133,6 +133,8 @@ pub struct Trust {
     /// Links and roots that the controller has announced, see [`successors`].
     successors: Arc<[CertificateDer<'static>]>,
     bundle: Arc<Bundle>,
+    /// Time at which this node has taken the bundle. For the one of its start, it is the time of the signature.
+    bundle_since: UnixTime,
     identity: NodeIdentity,
     /// Time at which the first certificate of this node's chain expires, including the root.
     identity_ends: UnixTime,
@@ -165,6 +167,7 @@ impl Trust {
             configured_roots: roots,
             roots: used,
             successors: Arc::default(),
+            bundle_since: bundle.head().issued,
             bundle,
             identity_ends: identity.not_after(),
             identity,
@@ -204,7 +207,16 @@ impl Trust {
             return Err(TrustError::Equivocation { epoch, version });
         }
         let roots = self.configured_roots.listed_in(&new.roots).ok_or(TrustError::NoCommonRoot)?;
-        let mut trust = Self { roots, bundle, options, identity_ends: identity.not_after(), identity, ..self.clone() };
+        let bundle_since = if new == old { self.bundle_since } else { now };
+        let mut trust = Self {
+            roots,
+            bundle,
+            bundle_since,
+            options,
+            identity_ends: identity.not_after(),
+            identity,
+            ..self.clone()
+        };
         trust.check(now)?;
         Ok(trust)
     }
@@ -264,6 +276,12 @@ impl Trust {
     /// Returns the bundle.
     pub const fn bundle(&self) -> &Arc<Bundle> {
         &self.bundle
+    }
+
+    /// Refuses the sessions of a tenant whose site at this node is paused. The reason makes clients try again.
+    pub(crate) fn check_pause(&self, tenant: &TenantId, now: UnixTime) -> Result<(), Deny> {
+        let is_paused = self.bundle.is_paused(tenant.as_str(), self.node(), now.0.abs_diff(self.bundle_since.0));
+        if is_paused { Err(Deny::ShuttingDown) } else { Ok(()) }
     }
 
     /// Returns this node's certificate and key.

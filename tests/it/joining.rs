@@ -4,6 +4,7 @@ mod accidents;
 mod answers;
 mod away;
 mod clocks;
+mod effects;
 mod est;
 mod fleets;
 mod machine;
@@ -14,6 +15,7 @@ mod problems;
 mod protocols;
 mod record;
 mod removals;
+mod safeguards;
 mod sites;
 
 use std::net::UdpSocket;

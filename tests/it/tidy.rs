@@ -9,6 +9,7 @@ mod circles;
 mod errors;
 mod layers;
 mod links;
+mod promises;
 mod repository;
 mod scan;
 mod summary;

@@ -2,6 +2,7 @@
 //! the file that describes the fabric, does not show these.
 
 use glocal_controller::single_port_warning;
+use glocal_core::access::bundle::Site;
 use glocal_core::listener::Listener;
 use glocal_fabric::Plan;
 use glocal_fabric::plan::TenantPlan;
@@ -26,11 +27,12 @@ pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> 
     true
 }
 
-/// Warns of the messages that may be left at each site that the `new` plan lacks.
+/// Warns of the messages that the home lacks of each site that the `new` plan renames. The copies stop until its streams are moved.
 pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     for tenant in &old.tenants {
         let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
-        for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()) {
+        let is_renamed = |site: &&Site| site.broker().is_some_and(|broker| next.site_at(broker).is_some());
+        for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()).filter(is_renamed) {
             let title = format!("site {} of {}", site.name, tenant.id);
             let Some(copies) = status_of_home(control, tenant).and_then(|status| status.waiting_copies) else {
                 complain(

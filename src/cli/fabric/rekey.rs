@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::directory::{ChangeError, Changed};
+use glocal_controller::directory::{Change, ChangeError, Changed, Turn};
 use glocal_core::limits::PEM_BYTES_MAX;
+use glocal_fabric::ApplyError;
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::inspect;
 use glocal_fabric::key_files::read_certificates;
@@ -16,6 +17,7 @@ use serde_json::json;
 
 use self::report::Report;
 use super::running::{Common, open_root};
+use crate::consent::{self, ConsentArgs};
 use crate::control::{Control, advised};
 use crate::failure::with_hint;
 use crate::input::{agrees, is_interactive};
@@ -64,11 +66,13 @@ pub(super) struct Args {
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
+    consent: ConsentArgs,
+    #[command(flatten)]
     common: Common,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let control = args.common.change.control_of_rekey()?;
+    let control = args.common.change.control_of_rekey()?.with(args.consent.consent());
     // This waits for other changes, and completes the files of an interrupted one.
     let last = control
         .installation
@@ -108,6 +112,7 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
             !control.directory.rekey()?.is_some_and(|last| last.is_open()),
             "another rekey has begun meanwhile"
         );
+        check_hazards(control, &turn)?;
         let is_copy = control.directory.is_unchecked_copy();
         turn.begin_rekey(&root, new_root).map_err(advised_for_rekey)?;
         if is_copy {
@@ -135,6 +140,15 @@ fn confirm(args: &Args) -> anyhow::Result<()> {
 fn overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
     let changed = control.installation.as_owner(|| replace_own_keys(control))?;
     conclude(control, &changed, json)
+}
+
+/// A rekey also signs from a restored directory, whose plan may lack what has closed a tenant since.
+fn check_hazards(control: &Control, turn: &Turn<'_>) -> anyhow::Result<()> {
+    match turn.preview(Change { is_rekey: true, ..control.change() }) {
+        Err(ChangeError::Apply(ApplyError::Hazards(hazards))) => Err(consent::refused(&hazards)),
+        // The rekey may repair other failures, such as a root that has expired.
+        _ => Ok(()),
+    }
 }
 
 fn replace_own_keys(control: &Control) -> anyhow::Result<Changed> {

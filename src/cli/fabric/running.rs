@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use glocal_controller::directory::Change;
 use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_grants, removals};
 use glocal_controller::names::opaque_id;
 use glocal_core::name::{Label, NodeId};
@@ -17,7 +18,8 @@ use glocal_fabric::words::{join, some};
 use glocal_fabric::{Plan, authorities};
 use serde_json::{Value, json};
 
-use super::caution::warn_of_backlogs;
+use self::drain::Drain;
+use crate::consent::ConsentArgs;
 use crate::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
 use crate::failure::with_hint;
 use crate::input::{agrees, is_interactive};
@@ -25,6 +27,7 @@ use crate::output::{Out, complain, note};
 use crate::{WithHint as _, sites, usage};
 
 pub(super) mod apply;
+mod drain;
 mod region;
 mod site;
 
@@ -113,7 +116,7 @@ Examples:
   glocal fabric remove tenant beta
   glocal fabric remove broker plant/b1
   glocal fabric remove edge plant/b1 lab/b2              or by the name that 'glocal edges' shows
-  glocal fabric remove site beta plant                   warns of messages that the home has not copied
+  glocal fabric remove site beta plant                   waits until the home has its messages
   glocal fabric remove region plant                      a closed site, with its brokers and clients
 
 The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to a tenant,
@@ -130,9 +133,11 @@ pub(super) struct RemoveArgs {
     /// Does not ask on a terminal.
     #[arg(short, long)]
     yes: bool,
-    /// Removes a region although messages may be left at its sites.
+    /// Removes a site or a region although messages may be left there.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: ConsentArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -242,10 +247,10 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         }
         (_, None) => (None, None),
     };
-    if args.force && kind != "region" {
-        return Err(usage("--force is only for a region", "leave it out"));
+    if args.force && kind != "region" && kind != "site" {
+        return Err(usage("--force is only for a site or a region", "leave it out"));
     }
-    let control = args.common.change.control()?;
+    let control = args.common.change.control()?.with(args.consent.consent());
     if kind == "region" {
         let region = label_name(name).map_err(wrong)?;
         return control.installation.as_owner(|| region::remove(&control, &region, args));
@@ -256,35 +261,48 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         ("broker", _) => Ok(draft.remove_broker(&node_name(name)?)?),
         _ => Ok(draft.remove_edge(&edge_of(draft.before(), name, peer.as_ref())?)?),
     };
-    control.installation.as_owner(|| {
-        // The question is asked without the lock, which would stop the controller's renewals.
-        let mut draft = control.turn()?.draft().map_err(advised)?;
-        edit(&mut draft)?;
-        let new = control.directory.parse(&draft.text()).map_err(advised)?;
-        let mut lost = removals(draft.before(), &new);
-        lost.extend(control.directory.bundle().iter().flat_map(|bundle| dropped_grants(bundle, &new)));
-        warn_of_backlogs(&control, draft.before(), &new);
-        let removed = draft.before().tenants.iter().filter(|tenant| new.tenant(tenant.id.as_str()).is_none());
-        for tenant in removed.filter(|tenant| tenant.streams.is_some()) {
-            let advice =
-                "a client of it can take its data along with 'glocal export DIR', which must come before the removal";
-            complain(
-                "note",
-                &format!(
-                    "{}: {advice}; if that was missed, add the tenant again, and give one client a new token",
-                    tenant.id
-                ),
-            );
-        }
-        if !args.yes && is_interactive() {
-            confirm(&lost)?;
-        }
-        let changed = control.edit(edit)?;
-        tell_remains(draft.before(), kind, name);
-        region::tell_of_clients(draft.before(), &new);
-        let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
-        control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
-    })
+    control.installation.as_owner(|| remove_by(&control, edit, args))
+}
+
+/// Checks the removal that `edit` makes, asks for it, and makes it.
+fn remove_by(
+    control: &Control,
+    edit: impl Fn(&mut Draft) -> anyhow::Result<()>,
+    args: &RemoveArgs,
+) -> anyhow::Result<ExitCode> {
+    let turn = control.turn()?;
+    let mut draft = turn.draft().map_err(advised)?;
+    edit(&mut draft)?;
+    turn.preview(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
+    // The question is asked without the lock, which would stop the controller's renewals.
+    drop(turn);
+    let (old, new) = (draft.before(), control.directory.parse(&draft.text()).map_err(advised)?);
+    let mut lost = removals(old, &new);
+    lost.extend(control.directory.bundle().iter().flat_map(|bundle| dropped_grants(bundle, &new)));
+    let drain = Drain::between(control, old, &new, args.force)?;
+    drain.check()?;
+    advise_exports(old, &new);
+    if !args.yes && is_interactive() {
+        confirm(&lost)?;
+    }
+
+    drain.run("nothing was changed")?;
+    let changed = control.edit(edit)?;
+    tell_remains(old, &args.kind, &args.name);
+    region::tell_of_clients(old, &new);
+    let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
+    let code = control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)?;
+    drain.confirm(&changed).map(|()| code)
+}
+
+fn advise_exports(old: &Plan, new: &Plan) {
+    let removed = old.tenants.iter().filter(|tenant| new.tenant(tenant.id.as_str()).is_none());
+    for TenantPlan { id, .. } in removed.filter(|tenant| tenant.streams.is_some()) {
+        let advice =
+            "a client of it can take its data along with 'glocal export DIR', which must come before the removal";
+        let text = format!("{id}: {advice}; if that was missed, add the tenant again, and give one client a new token");
+        complain("note", &text);
+    }
 }
 
 /// Returns the edge with this name, or the one between two brokers.

@@ -14,7 +14,7 @@ const INTRODUCTION: &str = "\
 
 `glocal COMMAND --help` prints the options of a command, with examples. So does `man glocal-COMMAND` with the Debian package.
 
-The exit code is 0 for success, 1 if something was refused or has failed, and 2 for wrong usage. An error is one line `error: …` on standard error,
+The exit code is 0 for [success](EXIT-CODES.md), 1 if something was refused or has failed, and 2 for wrong usage. An error is one line `error: …` on standard error,
 often with a line `hint: …` below it. Each command takes `--help`, `--version`, and `--verbose` for more log lines.
 ";
 const COMMON: [&str; 3] = ["help", "version", "verbose"];

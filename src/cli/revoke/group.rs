@@ -1,20 +1,24 @@
 //! Revokes several clients of one tenant in one change: those with a prefix, or those that one administrator has enrolled.
 //!
-//! A revocation names one client, so only the names that the controller knows can be revoked.
+//! A revocation names one client, so only the names that the controller knows can be revoked. If it may lack some, the command
+//! revokes the known ones, says what it cannot know, and fails.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use glocal_controller::directory::Change;
 use glocal_controller::names::Holder;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::Chain;
-use glocal_enroll::api::{ClientInfo, TokenInfo};
+use glocal_enroll::api::TokenInfo;
 use glocal_fabric::bundle::Revocations;
+use glocal_fabric::safeguard::Consent;
 use serde_json::json;
 
+use super::enrolled::{self, Found};
 use super::{all_of, parse_agent, revocations_of, schedules_stay, still_connects};
-use crate::control::{WaitArgs, advised, with_tenant_id};
+use crate::control::{Control, WaitArgs, advised, with_tenant_id};
 use crate::failure::with_hint;
 use crate::input::{agrees, is_interactive};
 use crate::output::{self, complain, counted, note};
@@ -22,9 +26,6 @@ use crate::reach::{self, Reporter};
 use crate::runtime::block_on;
 use crate::token::{self, Actor, Common};
 use crate::{clients, tenant};
-
-const UNKNOWN_NAMES: &str = "the controller cannot find clients of a tenant's own CA, those that have joined after the controller's last restored backup, and, with \
-     --enrolled-by, those of deleted tokens";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Choice<'c> {
@@ -45,8 +46,8 @@ pub(crate) struct Revoked {
 struct Group {
     tenant: TenantId,
     prefix: String,
-    /// `<region>/<name>` of the administrator.
-    by: Option<String>,
+    /// The administrator that has enrolled them.
+    by: Option<NodeId>,
 }
 
 impl Group {
@@ -62,7 +63,7 @@ impl Group {
         };
         let (tenant, place) = parse_agent(&name)?;
         if matches!(choice, Choice::EnrolledBy(_)) {
-            return Ok(Self { prefix: format!("{tenant}/"), tenant, by: Some(place.to_string()) });
+            return Ok(Self { prefix: format!("{tenant}/"), tenant, by: Some(place) });
         }
         name.pop();
         Ok(Self { tenant, prefix: name, by: None })
@@ -71,20 +72,18 @@ impl Group {
     fn has_token(&self, token: &TokenInfo) -> bool {
         !token.purpose.broker
             && token.purpose.name.starts_with(&self.prefix)
-            && (self.by.is_none() || token.by == self.by)
+            && (self.by.is_none() || token.by == self.by.as_ref().map(ToString::to_string))
     }
 
-    /// Returns the names in the group that are not revoked yet.
-    fn names(&self, actor: &Actor) -> anyhow::Result<BTreeSet<String>> {
-        let tokens = token::list(actor)?;
-        let enrolled: BTreeSet<_> =
-            tokens.iter().filter(|token| self.has_token(token)).flat_map(|token| &token.enrolled).collect();
-        let is_chosen = |client: &ClientInfo| {
-            if self.by.is_some() { enrolled.contains(&client.name) } else { client.name.starts_with(&self.prefix) }
-        };
-        let clients = clients::list(actor, Some(self.tenant.as_str()))?;
-        let valid = clients.into_iter().filter(|client| client.state != "revoked" || !client.earlier_keys.is_empty());
-        let mut names: BTreeSet<_> = valid.filter(is_chosen).map(|client| client.name).collect();
+    /// Returns the names in the group that are not revoked yet, and the limits of that knowledge.
+    fn find(&self, actor: &Actor) -> anyhow::Result<Found> {
+        let mut clients = clients::list(actor, Some(self.tenant.as_str()))?;
+        let mut found = enrolled::find(actor, &self.tenant, self.by.as_ref())?;
+        let names = &mut found.names;
+        if self.by.is_none() {
+            clients.retain(|client| client.state != "revoked" || !client.earlier_keys.is_empty());
+            names.extend(clients.into_iter().map(|client| client.name).filter(|name| name.starts_with(&self.prefix)));
+        }
         match actor {
             Actor::Operator(control) if self.by.is_none() => {
                 let (plan, bundle) = (control.directory.applied()?, control.directory.bundle()?);
@@ -103,20 +102,34 @@ impl Group {
                 }
             }
         }
-        Ok(names)
+        Ok(found)
     }
 }
 
-pub(super) fn run(choice: Choice<'_>, is_confirmed: bool, common: &Common) -> anyhow::Result<ExitCode> {
+pub(super) fn run(
+    choice: Choice<'_>,
+    is_confirmed: bool,
+    consent: &Consent,
+    common: &Common,
+) -> anyhow::Result<ExitCode> {
     let actor = common.actor()?;
     let group = Group::of(choice, &actor)?;
-    let listed = group.names(&actor)?;
+    let found = group.find(&actor)?;
+    let listed = &found.names;
     let open: Vec<_> = token::list(&actor)?.into_iter().filter(|token| token.state == "open").collect();
     let (ended, others): (Vec<_>, Vec<_>) = open.iter().partition(|token| group.has_token(token));
-    complain("note", UNKNOWN_NAMES);
     if listed.is_empty() && ended.is_empty() {
+        require_whole(&found)?;
         let error = anyhow!("this fits no open token, and no client that is not revoked yet");
         return Err(with_hint(error, "nothing was revoked; 'glocal clients' and 'glocal token list' show the names"));
+    }
+    // No token ends for a revocation that would be refused.
+    if let Actor::Operator(control) = &actor {
+        let check = || {
+            let revocations = revocations(control, &group.tenant, &places_of(listed)?)?;
+            control.directory.check_revocations(&revocations, consent).map_err(advised)
+        };
+        control.installation.as_owner(check)?;
     }
     if !is_confirmed && is_interactive() {
         listed.iter().for_each(|name| note(&format!("would revoke {name}")));
@@ -137,42 +150,80 @@ pub(super) fn run(choice: Choice<'_>, is_confirmed: bool, common: &Common) -> an
     }
 
     // A token may have enrolled a further client meanwhile.
-    let mut names = listed;
-    names.extend(group.names(&actor)?);
-    let places = names.iter().map(|name| Ok(parse_agent(name)?.1)).collect::<anyhow::Result<Vec<_>>>()?;
+    let names = listed | &group.find(&actor)?.names;
+    let places = places_of(&names)?;
     let wait = common.change.wait;
-    let revoked = if places.is_empty() { None } else { Some(revoke(&actor, &group.tenant, &places, wait)?) };
+    let revoked = if places.is_empty() { None } else { Some(revoke(&actor, &group.tenant, &places, consent, wait)?) };
     let open = revoked.as_ref().and_then(|revoked| revoked.open.as_deref());
     let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
     let version = revoked.as_ref().map(|revoked| revoked.version);
-    let document =
-        json!({"version": version, "revoked_clients": names, "deleted_tokens": ids, "still_connects_at": open});
+    let document = json!({
+        "version": version,
+        "revoked_clients": names,
+        "deleted_tokens": ids,
+        "still_connects_at": open,
+        "unknown_enroller": found.unknown,
+        "unchecked": found.gaps,
+    });
     output::print(common.json, &document, |out| {
         out.lines(ids.iter().map(|id| format!("token {id} has ended")))?;
         out.lines(names.iter().map(|name| format!("revoked {name}")))?;
         out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
         out.lines(still_connects("each of them", open.unwrap_or_default()))
     })?;
+    require_whole(&found)?;
     version.map_or(Ok(()), |version| reach::require(wait, version, open))?;
     Ok(ExitCode::SUCCESS)
 }
 
+/// Fails if the group may have further clients.
+fn require_whole(found: &Found) -> anyhow::Result<()> {
+    let mut lines = found.gaps.clone();
+    if !found.unknown.is_empty() {
+        lines.push(format!(
+            "the controller does not know who has enrolled these clients, whose records are from before release 0.9.0 or lost \
+             in a restore: {}",
+            found.unknown.join(", ")
+        ));
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let hint = "further clients may belong to this group, and still work; revoke each that you doubt with --agent, or give it a \
+                new key with 'glocal enrol --replace'";
+    Err(with_hint(anyhow!(lines.join("\n")), hint))
+}
+
+fn places_of(names: &BTreeSet<String>) -> anyhow::Result<Vec<NodeId>> {
+    names.iter().map(|name| Ok(parse_agent(name)?.1)).collect()
+}
+
+fn revocations(control: &Control, tenant: &TenantId, places: &[NodeId]) -> anyhow::Result<Revocations> {
+    let holders = Vec::from_iter(places.iter().map(|place| Holder::Agent(tenant.clone(), place.clone())));
+    let of_agents = [(tenant.clone(), revocations_of(control, &holders)?)].into();
+    Ok(Revocations { of_agents, ..Revocations::default() })
+}
+
 /// Revokes all certificates that these clients have so far, and waits for the brokers.
-pub(crate) fn revoke(actor: &Actor, tenant: &TenantId, places: &[NodeId], wait: WaitArgs) -> anyhow::Result<Revoked> {
+pub(crate) fn revoke(
+    actor: &Actor,
+    tenant: &TenantId,
+    places: &[NodeId],
+    consent: &Consent,
+    wait: WaitArgs,
+) -> anyhow::Result<Revoked> {
     match actor {
         Actor::Operator(control) => control.installation.as_owner(|| {
             let turn = control.turn()?;
-            let holders = Vec::from_iter(places.iter().map(|place| Holder::Agent(tenant.clone(), place.clone())));
-            let of_agents = [(tenant.clone(), revocations_of(control, &holders)?)].into();
-            let changed =
-                turn.revoke(Revocations { of_agents, ..Revocations::default() }, control.change()).map_err(advised)?;
+            let change = Change { consent: consent.clone(), ..control.change() };
+            let changed = turn.revoke(revocations(control, tenant, places)?, change).map_err(advised)?;
             drop(turn);
             let open = control.spread(&changed)?.lacking(&changed.plan, Some(tenant));
             Ok(Revoked { version: changed.applied.bundle_version, open: Some(open) })
         }),
         Actor::Administrator(options) => {
             let reporter = block_on(Reporter::open(options, wait))?;
-            let version = tenant::revoke(options, tenant, || places.iter().map(all_of).collect())?;
+            let version = tenant::revoke(options, tenant, consent, || places.iter().map(all_of).collect())?;
             let Some(reporter) = reporter else { return Ok(Revoked { version, open: None }) };
             Ok(Revoked { version, open: block_on(async { Ok(reporter.pending(version).await) })? })
         }

@@ -175,6 +175,13 @@ pub(crate) fn tell(lacking: &[SiteState], is_required: bool) -> anyhow::Result<(
     Err(with_hint(anyhow!("the change is made, but not every site has it"), "run the same command to wait again"))
 }
 
+/// Warns that the deletion of the home's stream or bucket has not reached the sites.
+pub(crate) fn warn_of_namesakes(home: &Home, deleted: Option<&StreamInfo>) {
+    if home.site().is_none() && deleted.is_some_and(|info| is_marked(&info.config)) {
+        complain("warning", "the sites keep theirs, with its contents; delete each with --site");
+    }
+}
+
 /// Prints a table with the state at each site, if the stream is at every site.
 pub(crate) fn print(out: &mut Out, info: &StreamInfo) -> anyhow::Result<()> {
     let row = |SiteState { site, state, cause, .. }| {

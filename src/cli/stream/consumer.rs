@@ -112,6 +112,13 @@ pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> 
     let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
     let until = (!args.resume).then(|| SystemTime::now() + Duration::from_nanos(args.length.unwrap_or(CENTURY)));
     let answer = home.repeat(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
+    // The end of a pause is a date, so the home finds it over if this machine's clock is behind.
+    let is_noticeable = args.length.is_some_and(|length| Duration::from_nanos(length) >= Duration::from_secs(10));
+    if is_noticeable && answer.pause_remaining.is_none() {
+        let error =
+            anyhow!("{title} is not paused, because the clock of {} is past the end of the pause", home.store());
+        return Err(with_hint(error, "set the clock that is wrong, or pause without --for"));
+    }
     home.say(answer.json(), &format!("{title} is {}", state(answer.pause_remaining)))
 }
 

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use glocal_client::{Purge as Selection, StreamInfo};
 use serde_json::{Value, json};
 
+use super::at_sites;
 use super::copies::warn_of_consumers;
 use super::home::{Home, name};
 use crate::input::{agrees, is_interactive};
@@ -93,6 +94,7 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     }
     let answer = home.ask(&about, &request, args.message.map_or(Value::Null, |seq| json!({ "seq": seq }))).await?;
     warn_of_consumers(info.iter().flat_map(StreamInfo::copies));
+    at_sites::warn_of_namesakes(home, info.as_ref());
     home.say(&answer, &format!("deleted {}", home.placed(&about)))
 }
 

@@ -1,14 +1,17 @@
 //! Warns of the effects of new rules that their file does not show.
 
+use std::time::Duration;
+
 use glocal_client::ConnectOptions;
-use glocal_core::access::bundle::{AgentRule, Section, TenantPart};
+use glocal_core::access::bundle::{AgentRule, Section, TenantPart, TenantRefusal};
 use glocal_core::access::identity::Principal;
+use glocal_core::name::NodeId;
 use glocal_enroll::Chain;
 use glocal_enroll::api::ClientInfo;
 use glocal_fabric::words::some;
 
 use super::desk::Desk;
-use crate::failure::with_hint;
+use crate::failure::{rehint, with_hint};
 use crate::output::{complain, note};
 use crate::rules::SCHEDULES_STAY;
 
@@ -24,28 +27,52 @@ pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
     }
 }
 
-/// Returns true if a closed tenant is open afterwards.
-pub(super) fn opens(before: &TenantPart, after: &TenantPart) -> bool {
-    AgentRule::are_closed(&before.rules) && !AgentRule::are_closed(&after.rules)
-}
-
 /// Refuses a closed tenant in which this administrator could send no further request, and prints the rules that it needs. The controller
 /// refuses other such rules by itself.
 pub(super) fn check_own_rights(options: &ConnectOptions, after: &Section) -> anyhow::Result<()> {
-    let Some(chain) = Chain::of(options).ok().filter(|_| AgentRule::are_closed(&after.rules)) else { return Ok(()) };
-    let name = chain.name();
-    let Some((region, agent)) = name.region.as_ref().zip(name.agent.as_ref()) else { return Ok(()) };
-    let own = Principal::announced(name.tenant.clone(), name.region.clone(), name.agent.clone());
-    let Err(refusal) = after.check_reach(&own) else { return Ok(()) };
-    for access in ["read", "write"] {
-        let agent = format!("region = \"{region}\"\nagent = \"{agent}\"");
-        let rule = format!("[[rule]]\n{agent}\neffect = \"allow\"\naccess = \"{access}\"\nfilter = \">\"\n ");
-        rule.lines().for_each(|line| note(line.trim()));
-    }
+    let Some((own, refusal)) = lock_out(options, after).filter(|_| AgentRule::are_closed(&after.rules)) else {
+        return Ok(());
+    };
+    print_rules(&own);
     Err(with_hint(
         refusal.into(),
         "nothing was changed; administrators need rules, too, so add the two above to the file",
     ))
+}
+
+/// Tells an administrator how it gives itself rules, if a request about streams has failed because the rules in force keep it from the brokers.
+pub(super) async fn explain_lock_out<T>(
+    options: &ConnectOptions,
+    timeout: Duration,
+    result: anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let Err(error) = result else { return result };
+    // Only the controller's own port answers such an administrator.
+    let Ok(desk) = Desk::open(options.clone(), timeout).await else { return Err(error) };
+    let held = if desk.is_at_controller() { desk.ask(None).await.ok() } else { None };
+    let section = held.map(|held| Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part, 0));
+    desk.close().await;
+    let Some((own, _)) = section.and_then(|section| lock_out(options, &section)) else { return Err(error) };
+    print_rules(&own);
+    let hint = "you have no rules of your own yet. Run 'glocal tenant show > rules.toml', add the two rules above, and run \
+                'glocal tenant apply rules.toml'. Then repeat this command, with these rules in its file, too";
+    Err(rehint(error, |_| Some(hint.to_owned())))
+}
+
+/// Returns this client's name, if it could send no request under these rules.
+fn lock_out(options: &ConnectOptions, section: &Section) -> Option<(NodeId, TenantRefusal)> {
+    let chain = Chain::of(options).ok()?;
+    let name = chain.name();
+    let own = Principal::announced(name.tenant.clone(), name.region.clone(), name.agent.clone());
+    Some((NodeId::new(name.region.clone()?, name.agent.clone()?), section.check_reach(&own).err()?))
+}
+
+fn print_rules(own: &NodeId) {
+    for access in ["read", "write"] {
+        let agent = format!("region = \"{}\"\nagent = \"{}\"", own.region(), own.agent());
+        let rule = format!("[[rule]]\n{agent}\neffect = \"allow\"\naccess = \"{access}\"\nfilter = \">\"\n ");
+        rule.lines().for_each(|line| note(line.trim()));
+    }
 }
 
 /// Names the clients that lose all rights in a closed tenant.

@@ -10,6 +10,7 @@ use glocal_client::ConnectOptions;
 use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPart, TenantRefusal};
 use glocal_fabric::diff;
 use glocal_fabric::plan::{PartFile, parse_tenant_file};
+use glocal_fabric::safeguard::Consent;
 use glocal_settings::ConfigErrors;
 use serde_json::json;
 
@@ -42,6 +43,7 @@ pub(super) struct Change<'c> {
     pub(super) mode: Mode,
     pub(super) wait: WaitArgs,
     pub(super) json: bool,
+    pub(super) consent: Consent,
 }
 
 /// The rules of a file, beside those in force.
@@ -91,6 +93,7 @@ impl Change<'_> {
         if self.mode != Mode::Diff && !lines.is_empty() {
             let is_outdated = file.base.is_some_and(|base| base != held.digest);
             anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
+            crate::consent::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
             cautions::check_own_rights(self.options, &after)?;
             if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
                 desk.check_releases().await?;
@@ -107,7 +110,10 @@ impl Change<'_> {
         declared: &Declared,
     ) -> anyhow::Result<ExitCode> {
         let steps = match home {
-            Some(home) => Steps::between(&streams::read(home, Some(declared)).await?, declared),
+            Some(home) => {
+                let held = streams::read(home, Some(declared)).await;
+                Steps::between(&cautions::explain_lock_out(self.options, self.timeout, held).await?, declared)
+            }
             None => Steps::default(),
         };
         if !steps.mistakes.is_empty() {
@@ -227,10 +233,6 @@ impl Rules<'_> {
         let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
         is_bare(&self.file.part) && !is_bare(&self.held.part)
     }
-
-    fn opens_closed_tenant(&self) -> bool {
-        cautions::opens(&self.held.part, &self.file.part)
-    }
 }
 
 /// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts have relied on it.
@@ -238,7 +240,7 @@ fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
     for loss in losses {
         complain("warning", loss);
     }
-    let opening = rules.filter(|rules| rules.opens_closed_tenant() || (rules.ends_all() && is_interactive()));
+    let opening = rules.filter(|rules| rules.ends_all() && is_interactive());
     if let Some(rules) = opening {
         rules.lines.iter().for_each(|line| note(line));
         complain("warning", "with this file, each client without rules may read and write everything");

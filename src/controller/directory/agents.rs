@@ -11,7 +11,7 @@ use std::fs::{DirEntry, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use glocal_core::access::identity::LeafName;
+use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::limits::{AGENT_KEYS_MAX, PEM_BYTES_MAX};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::text::{hex, parse_hex};
@@ -90,8 +90,12 @@ pub(crate) fn earlier_leaves(directory: &Directory, tenant: &TenantId, agent: &N
 
 /// Returns the leaves of an agent, without their CAs: those that it has got here, and the one that a plan has made.
 pub(crate) fn leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, FileError> {
-    let planned = directory.path(format!("agents/{tenant}/{}@{}.pem", agent.agent(), agent.region()));
-    Ok([read(&path(directory, tenant, agent))?, read(&planned)?].concat())
+    Ok([read(&path(directory, tenant, agent))?, read(&planned_path(directory, tenant, agent))?].concat())
+}
+
+/// Returns the key that a plan has made for an agent.
+pub(crate) fn planned_key(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Option<KeyId> {
+    read(&planned_path(directory, tenant, agent)).ok()?.first()?.key()
 }
 
 /// Notes a certificate. If the agent has too many keys, the one whose certificate ends first is left out.
@@ -178,6 +182,10 @@ pub(super) fn known(directory: &Directory, tenant: &TenantId, regions: &BTreeSet
 
 fn path(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> PathBuf {
     directory.path(format!("{RECIPIENTS}/{tenant}/{agent}.pem"))
+}
+
+fn planned_path(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> PathBuf {
+    directory.path(format!("agents/{tenant}/{}@{}.pem", agent.agent(), agent.region()))
 }
 
 fn read(path: &Path) -> Result<Vec<Chain>, FileError> {

@@ -126,7 +126,7 @@ impl Turn<'_> {
     /// # Errors
     /// [`ChangeError`].
     pub fn sign_rekey(&self) -> Result<Changed, ChangeError> {
-        self.apply(Change { is_rekey: true, ..Change::default() })
+        self.apply(step_of_rekey())
     }
 
     /// Works as [`Self::sign_rekey`], and tells the brokers that a thief may have had the retired CAs.
@@ -142,7 +142,7 @@ impl Turn<'_> {
                 revocations.of_agents.entry(tenant.id.clone()).or_default().extend(stolen);
             }
         }
-        self.apply(Change { revocations, is_rekey: true, ..Change::default() })
+        self.apply(Change { revocations, ..step_of_rekey() })
     }
 
     /// Deletes the certificates that brokers have shown without a record of their keys. The thief of an old CA may have made them, and
@@ -162,4 +162,10 @@ impl Turn<'_> {
         }
         Ok(())
     }
+}
+
+/// A rekey that has begun must be able to end. Its hazards were checked at its start.
+fn step_of_rekey() -> Change {
+    let consent = glocal_fabric::safeguard::Consent { is_complete: true, ..Default::default() };
+    Change { is_rekey: true, consent, ..Change::default() }
 }

@@ -4,10 +4,12 @@
 //! signed rules) is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
 
 use glocal_core::access::bundle::{Bundle, Holding, Piece};
+use glocal_core::name::TenantId;
 use glocal_fabric::amend::Amendment;
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::{self, BundleFileError, Revocations};
 use glocal_fabric::pki::PkiError;
+use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
 use glocal_fabric::{Applied, ApplyError, FileError, Plan};
 use glocal_files::PUBLIC;
@@ -21,10 +23,11 @@ impl Turn<'_> {
     /// Signs a bundle with these revocations, whatever the plan lacks. `change` has the operator's other options.
     ///
     /// # Errors
-    /// [`ChangeError`] only if the directory cannot sign at all.
+    /// [`ChangeError`] only if the directory cannot sign at all, or for the reason of [`Directory::check_revocations`].
     pub fn revoke(&self, revocations: Revocations, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
         let plan = directory.applied()?;
+        directory.check_revocations(&revocations, &change.consent)?;
         // Only an apply gives sealed tenants a key that a revoked broker lacks.
         let needs_new_keys = !revocations.of_brokers.is_empty() && plan.tenants.iter().any(|one| one.is_sealed());
         let mut warnings = Vec::new();
@@ -87,6 +90,21 @@ impl Turn<'_> {
 }
 
 impl Directory {
+    /// Refuses revocations that would take the last administrator of a closed tenant, unless the operator accepts that.
+    ///
+    /// # Errors
+    /// [`ApplyError::Hazards`], or a bundle cannot be read.
+    pub fn check_revocations(&self, revocations: &Revocations, consent: &Consent) -> Result<(), ChangeError> {
+        let before = self.bundle()?;
+        let after = self.amendment(None, revocations)?.preview().map_err(ApplyError::from)?;
+        let mut hazards = Vec::new();
+        for tenant in revocations.of_agents.keys().map(TenantId::as_str) {
+            let Some((old, new)) = before.section(tenant).zip(after.section(tenant)) else { continue };
+            hazards.extend(self.protection(&before, old).hazards(&self.protection(&after, new)));
+        }
+        Ok(consent.check(hazards).map_err(ApplyError::from)?)
+    }
+
     /// Returns the revocations of the last amendment.
     pub(super) fn amended_revocations(&self) -> Result<Revocations, FileError> {
         let mut revocations = Revocations::default();

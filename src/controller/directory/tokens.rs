@@ -5,6 +5,9 @@
 //! lifetime, `issued/<key id>.days` keeps it for renewals, also after the token is deleted. The empty `issued/<key id>.exposed` marks a key
 //! that has lain on the controller's machine.
 //!
+//! The first line of `issued/<key id>.pem` is `enrolled by <region>/<name>`, or `enrolled by the operator`. So the enroller is known for as
+//! long as the key, while the record of its token is deleted. Readers of PEM skip the line, and files of 0.8.0 lack it.
+//!
 //! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that a rekey has ended the
 //! token, or that its administrator has lost its rights. The token stays ended if the administrator gets them back.
 
@@ -36,6 +39,25 @@ const DAYS: &str = "days";
 const EXPOSED: &str = "exposed";
 const USED: &str = "used";
 const ENDED: &str = "ended";
+const ENROLLED_BY: &str = "enrolled by ";
+const OPERATOR: &str = "the operator";
+
+/// The maker of the token with which a key has joined.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Enroller {
+    Operator,
+    /// `<region>/<name>`.
+    Administrator(String),
+}
+
+/// The record of a key that a token has certified.
+#[derive(Debug)]
+pub(crate) struct Issued {
+    /// Its first certificate.
+    pub(crate) chain: Chain,
+    /// `None` if an earlier release has enrolled it.
+    pub(crate) enroller: Option<Enroller>,
+}
 
 /// The terms of a token. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +95,10 @@ pub struct Creator {
 }
 
 impl Terms {
+    pub(crate) fn enroller(&self) -> Enroller {
+        self.by.as_ref().map_or(Enroller::Operator, |by| Enroller::Administrator(by.name.clone()))
+    }
+
     /// Returns the tenant of the agents, or the name of the broker.
     pub(crate) fn owner(&self) -> &str {
         let name = self.purpose.name.as_str();
@@ -198,9 +224,45 @@ pub(crate) fn is_exposed(directory: &Directory, key: KeyId) -> bool {
     issued_path(directory, key).with_extension(EXPOSED).exists()
 }
 
-/// Marks a key as certified, unless it is.
-pub(crate) fn mark_issued(directory: &Directory, key: KeyId, certificate: &str) -> Result<(), FileError> {
-    if is_issued(directory, key) { Ok(()) } else { write(&issued_path(directory, key), certificate.as_bytes()) }
+/// Marks a key as certified, unless its record already names an enroller.
+pub(crate) fn mark_issued(
+    directory: &Directory,
+    key: KeyId,
+    certificate: &str,
+    enroller: Option<&Enroller>,
+) -> Result<(), FileError> {
+    if enroller_of(directory, key).is_some() {
+        return Ok(());
+    }
+    let line = match enroller {
+        Some(Enroller::Operator) => format!("{ENROLLED_BY}{OPERATOR}\n"),
+        Some(Enroller::Administrator(name)) => format!("{ENROLLED_BY}{name}\n"),
+        None => String::new(),
+    };
+    write(&issued_path(directory, key), (line + certificate).as_bytes())
+}
+
+/// Returns the enroller in the record of a key.
+pub(crate) fn enroller_of(directory: &Directory, key: KeyId) -> Option<Enroller> {
+    read_issued(&issued_path(directory, key))?.enroller
+}
+
+/// Returns the records of all keys, without the damaged ones.
+pub(crate) fn all_issued(directory: &Directory) -> Result<impl Iterator<Item = Issued>, FileError> {
+    let mut paths = entries(&directory.path("issued"))?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "pem"));
+    Ok(paths.into_iter().filter_map(|path| read_issued(&path)))
+}
+
+fn read_issued(path: &Path) -> Option<Issued> {
+    let bytes = files::read(path, PEM_BYTES_MAX).ok()??;
+    let chain = Chain::new(glocal_fabric::pki::certificates(&bytes).ok()?)?;
+    let line = std::str::from_utf8(&bytes).ok().and_then(|text| text.lines().next()?.strip_prefix(ENROLLED_BY));
+    let enroller = line.map(|name| match name {
+        OPERATOR => Enroller::Operator,
+        name => Enroller::Administrator(name.to_owned()),
+    });
+    Some(Issued { chain, enroller })
 }
 
 /// Stores the life that a token has given to the certificates of a key.
@@ -265,6 +327,12 @@ impl Record {
         }
         uses.sort_by(|a, b| a.at.cmp(&b.at).then_with(|| a.name.cmp(&b.name)));
         Ok(uses)
+    }
+
+    /// Returns the keys that it has enrolled, each with its certificate.
+    pub(crate) fn chains(&self) -> Result<Vec<Chain>, FileError> {
+        let chain = |used: Use| Chain::new(glocal_fabric::pki::certificates(used.certificate.as_bytes()).ok()?);
+        Ok(self.uses()?.into_iter().filter_map(chain).collect())
     }
 
     /// Returns one of the uses.

@@ -6,10 +6,15 @@
 use std::path::PathBuf;
 
 use glocal_core::name::NodeId;
+use glocal_core::time::UnixTime;
+use glocal_fabric::apply::now;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{FileError, Plan};
 
 use super::{Directory, reports, write};
+
+/// File with the time of the last restore, in seconds since 1970.
+const RESTORED: &str = "restored";
 
 impl Directory {
     /// Marks all brokers that can call, if the directory was restored and has not been checked since.
@@ -17,8 +22,17 @@ impl Directory {
         if !self.is_restored() {
             return Ok(());
         }
+        self.write(RESTORED, &format!("{}\n", now().0))?;
         let may_call = |node: &&NodePlan| node.join || reports::read(self, &node.id).is_some();
         plan.nodes.iter().filter(may_call).try_for_each(|node| self.mark_unheard(&node.id))
+    }
+
+    /// Returns the time of the last restore. The directory lacks the clients that have joined between its backup and that time.
+    pub(crate) fn restored_at(&self, now: UnixTime) -> Option<UnixTime> {
+        if self.is_restored() {
+            return Some(now);
+        }
+        self.text(RESTORED).ok()?.trim().parse().ok().map(UnixTime)
     }
 
     /// Returns the marked brokers.

@@ -13,6 +13,8 @@ use super::{Issuer, Refusal, key_id};
 use crate::directory::tokens::{self, Record, Terms, Use};
 use crate::names::{Holder, holder_of};
 
+const UNUSUAL_ENCODING: &str = "the key of the request has no standard encoding; make the request with another program";
+
 impl Issuer<'_> {
     /// Returns the purpose of a token, even if it is used up: its key may ask again.
     ///
@@ -72,7 +74,7 @@ impl Issuer<'_> {
             Some(used) => used,
             None => self.first_use(&record, region, key, from, chosen)?,
         };
-        tokens::mark_issued(self.directory, key.id(), &used.certificate)?;
+        tokens::mark_issued(self.directory, key.id(), &used.certificate, Some(&record.terms.enroller()))?;
         if let Some(days) = record.terms.extras.days {
             tokens::set_days(self.directory, key.id(), days)?;
         }
@@ -121,7 +123,8 @@ impl Issuer<'_> {
         }
         self.require_open(record, count)?;
         // A stolen key would otherwise come back with its owner's next token.
-        if tokens::is_issued(self.directory, key.id()) {
+        let ids = key.ids_of_all_encodings().ok_or_else(|| Refusal::Invalid(UNUSUAL_ENCODING.to_owned()))?;
+        if ids.into_iter().any(|id| tokens::is_issued(self.directory, id)) {
             return forbidden(
                 "this key was certified under another token, or for another name; make a new key".to_owned(),
             );

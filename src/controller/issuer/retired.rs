@@ -83,7 +83,8 @@ impl Issuer<'_> {
         let days = tokens::days(self.directory, old_key)?;
         let chain = self.issue(&Holder::Agent(name.tenant, place), key, days)?;
         self.mark_exposed(key.id())?;
-        tokens::mark_issued(self.directory, key.id(), &chain.to_pem())?;
+        let enroller = tokens::enroller_of(self.directory, old_key);
+        tokens::mark_issued(self.directory, key.id(), &chain.to_pem(), enroller.as_ref())?;
         if let Some(days) = days {
             tokens::set_days(self.directory, key.id(), days)?;
         }

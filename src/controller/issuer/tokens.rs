@@ -136,6 +136,7 @@ impl Issuer<'_> {
     pub(crate) fn sweep_tokens(&self) -> Result<(), Refusal> {
         for record in tokens::list(self.directory)? {
             if self.now.0 - record.terms.expires > TOKEN_RECORD_SECONDS {
+                self.keep_enroller(&record)?;
                 let _turn = tokens::turn(self.directory)?;
                 record.delete()?;
             }

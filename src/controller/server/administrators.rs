@@ -91,6 +91,20 @@ pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
     call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.clients(Some(&tenant))?))).await
 }
 
+pub(super) async fn enrolled(call: Call) -> Result<Response, Refusal> {
+    let tenant = Administrator::of(&call).await?.tenant;
+    let by = match (call.parameter("region"), call.parameter("name")) {
+        (None, None) => None,
+        (region, name) => {
+            let place = format!("{}/{}", region.unwrap_or_default(), name.unwrap_or_default());
+            let invalid = |_| Refusal::Invalid("the query needs region=<region>&name=<name>".to_owned());
+            Some(NodeId::parse(&place).map_err(invalid)?)
+        }
+    };
+    let queue = Queue::Tokens(tenant.clone());
+    call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.enrolled(&tenant, by.as_ref())?))).await
+}
+
 pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
     let administrator = Administrator::of(&call).await?;
@@ -134,7 +148,10 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         let tenant = issuer.plan.tenant(id.as_str());
         let tenant = tenant.ok_or_else(|| Refusal::NotReady(format!("the controller's plan lacks '{id}'")))?;
         let regions = tenant.regions.iter().map(ToString::to_string).collect();
-        let mut reach = Reach { regions, pending: Vec::new(), revoked: Vec::new() };
+        let section = issuer.bundle.section(id.as_str());
+        let acting = section.map(|section| issuer.directory.protection(issuer.bundle, section).acting);
+        let administrators = acting.iter().flatten().map(ToString::to_string).collect();
+        let mut reach = Reach { regions, pending: Vec::new(), revoked: Vec::new(), administrators };
         let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
         for node in issuer.plan.nodes.iter().filter(is_site) {
             match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {

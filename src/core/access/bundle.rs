@@ -24,6 +24,7 @@ mod home;
 mod metered;
 mod mqtt;
 mod older;
+mod pauses;
 mod region_cas;
 mod resign;
 mod revocations;
@@ -44,7 +45,8 @@ pub use checked::{Bundle, BundleState};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
-    CELL, EXCLUDED_BROKERS, Extension, FLEETS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, SEALED, SITES, SUCCESSORS,
+    CELL, EXCLUDED_BROKERS, Extension, FLEETS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, PAUSED_SITES, SEALED, SITES,
+    SUCCESSORS,
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};

@@ -31,6 +31,7 @@ use crate::{former_defaults, key_files, node_config};
 mod away;
 mod defaults;
 mod extensions;
+mod guarded;
 mod leaves;
 mod lifted;
 mod removals;
@@ -200,6 +201,7 @@ impl Work<'_> {
         }
         self.agents(regions, root, &current.bundle)?;
         self.other_leaves(regions, &current.bundle)?;
+        self.guard(known, &current.bundle)?;
         let revocations = self.new_revocations(known.last(), &keys);
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();

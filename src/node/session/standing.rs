@@ -15,17 +15,19 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
     if !principal.is_same_but_for_expiry(admitted) {
         return Err(Deny::CertRevoked);
     }
+    context.trust().check_pause(principal.tenant(), unix_now())?;
     context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
 }
 
-/// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey keeps its will, so that others
-/// learn that it is away.
+/// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey, or whose site is paused, keeps its
+/// will, so that others learn that it is away.
 pub(super) fn end_of_device(context: &Context, chain: &PeerChain, admitted: &Principal) -> DisconnectKind {
     // Only the fabric's own CAs name the controller.
     let of_fabric = chain.certificates().first().filter(|leaf| glocal_pki::controller::of(leaf).is_some());
     let leaf = of_fabric.and_then(|leaf| leaf_name(leaf).ok()).zip(admitted.issuer());
     let is_retired = leaf.is_some_and(|(leaf, issuer)| context.trust().bundle().has_only_retired(&leaf, issuer));
-    if is_retired { DisconnectKind::Shutdown } else { DisconnectKind::Banned }
+    let is_paused = check(context, chain, admitted) == Err(Deny::ShuttingDown);
+    if is_retired || is_paused { DisconnectKind::Shutdown } else { DisconnectKind::Banned }
 }
 
 /// Returns the time from which [`check`] fails without any change, because the certificate or the bundle has expired.

@@ -50,7 +50,8 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
     }
     soon_says(hq, "status --json", r#""lag":2"#);
     says(hq, "status", 0, "not copied: log@plant into log of acme (full): no room for message 2");
-    says(hq, "fabric remove site acme plant --wait", 0, "site plant of acme has at least 2 messages in log that");
+    says(hq, "fabric remove site acme plant --wait", 1, "site plant of acme may have 2 messages in log that");
+    says(hq, "fabric remove site acme plant --wait --force", 0, "site plant of acme may have 2 messages in log that");
     soon_says(hq, "stream info log", "the tenant has no site 'plant'");
     says(hq, "fabric add site acme plant/b1 --wait", 0, "quotas are forgotten. It now has stream_bytes = 1073741824");
 
@@ -78,6 +79,46 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
     said(&site, &format!("stream import {before} --replace --other-store"), 0);
     says(&device, &put, 0, "at site hall as message 4");
     assert_eq!(hq.json(&["stream", "info", "log", "--json"])["sources"][0]["state"], "missing");
+}
+
+#[test]
+fn a_site_that_is_removed_under_traffic_strands_nothing_and_its_other_tenants_go_on() {
+    let hub = Hub::start(&[]);
+    let (hq, site, device, neighbour) = (&hub.machine, Machine::new(), Machine::new(), Machine::new());
+    site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
+    let broker = site.run_site();
+    broker.shows("status", "/edges/0/state", "up");
+    said(hq, "fabric add tenant beta --regions hq,plant --wait", 0);
+    device.ok(&["join", &hq.ok(&["token", "create", "--agent", "acme/plant/press"])]);
+    neighbour.ok(&["join", &hq.ok(&["token", "create", "--agent", "beta/plant/lathe"])]);
+    let server = native_address(&site);
+    let plan = hq.path("without.toml");
+    std::fs::copy(hq.path("state/fabric/plan.toml"), &plan).unwrap();
+
+    let by_plan = format!("fabric apply {} --yes", plan.display());
+    for (round, removal) in ["fabric remove site acme plant", &by_plan].into_iter().enumerate() {
+        said(hq, "fabric add site acme plant/b1 --wait", 0);
+        soon_says(hq, "stream create log --at-sites", "log");
+        soon_says(&device, &format!("stream put log.a x --server {server}"), "at site plant");
+        let mut removal = hq.command(&removal.split(' ').collect::<Vec<_>>()).spawn().unwrap();
+        let (mut confirmed, mut refused) = (Vec::new(), 0);
+        while removal.try_wait().unwrap().is_none() {
+            let reading = format!("{round}-{}", confirmed.len() + refused);
+            let mut put = device.command(&["stream", "put", "log.a", &reading, "--server", &server]);
+            if put.output().unwrap().status.success() {
+                confirmed.push(reading);
+            } else {
+                refused += 1;
+            }
+            neighbour.ok(&["whoami", "--server", &server]);
+        }
+        let output = removal.wait_with_output().unwrap();
+        assert!(output.status.success() && refused > 0, "{refused} refused: {output:?}");
+        let stored = hq.ok(&["stream", "get", "log", "--raw"]);
+        confirmed.retain(|reading| !stored.lines().any(|line| line == reading));
+        assert_eq!(confirmed, [""; 0], "the home lacks these");
+        soon_says(&device, &format!("stream put log.a x --server {server}"), "is stored in log as");
+    }
 }
 
 #[test]

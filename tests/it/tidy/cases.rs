@@ -1,4 +1,4 @@
-//! Tables of attacks and cases in `tests/README.md`. All tests that they name must exist.
+//! Tables of attacks, cases and promises in `tests/README.md`. All tests that they name must exist.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub(crate) fn sources_of(directory: &str) -> Vec<String> {
 }
 
 /// Returns the first and the last cell of every row of the table under a heading.
-fn rows(document: &str, heading: &str) -> Vec<(String, String)> {
+pub(super) fn rows(document: &str, heading: &str) -> Vec<(String, String)> {
     let (_, section) = document.split_once(heading).unwrap_or_else(|| panic!("there is no heading {heading:?}"));
     let section = section.split("\n## ").next().unwrap();
     let table = section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| ---"));
@@ -40,7 +40,7 @@ fn tests_that_the_tables_name_exist() {
     let document = text(DOCUMENT).unwrap();
     let tests = every_test();
     let mut breaches = Vec::new();
-    for heading in ["\n## Attacks\n", "\n## Cases\n"] {
+    for heading in ["\n## Attacks\n", "\n## Cases\n", "\n## Promises\n"] {
         let rows = rows(&document, heading);
         assert!(rows.len() > 10, "{heading}: {} rows", rows.len());
         for (row, cell) in rows {

@@ -11,6 +11,7 @@ use glocal_core::access::bundle::Bundle;
 use glocal_fabric::{Above, Options, Plan};
 use serde_json::json;
 
+use super::drain::Drain;
 use super::{Common, confirm};
 use crate::control::{Control, advised};
 use crate::fabric::caution::{warn_of_backlogs, warn_of_single_port};
@@ -19,20 +20,29 @@ use crate::input::{self, is_interactive};
 use crate::output::{self, complain, note};
 use crate::usage;
 
+/// The flags that decide whether an apply goes on.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::fabric) struct Mode {
+    pub(in crate::fabric) is_confirmed: bool,
+    pub(in crate::fabric) is_forced: bool,
+    pub(in crate::fabric) is_dry: bool,
+}
+
 /// Applies a plan to the running fabric; by default the controller's own file.
 pub(in crate::fabric) fn run(
     file: Option<&Path>,
     options: Options,
-    (yes, is_dry): (bool, bool),
+    Mode { is_confirmed, is_forced, is_dry }: Mode,
     common: &Common,
 ) -> anyhow::Result<ExitCode> {
-    let Options { above, rotate, .. } = options;
+    let Options { above, rotate, consent, .. } = options;
     let control = common.change.control().map_err(|error| match file {
         Some(_) => {
             usage(format!("{error}"), "pass --out DIR to write files that you copy; 'glocal init' makes a controller")
         }
         None => error,
     })?;
+    let control = control.with(consent);
     let read = |file| anyhow::Ok(with_own_cas(&input::read_plan_text(file)?, file)?);
     let (given, own_cas) = file.map(read).transpose()?.unzip();
     control.installation.as_owner(|| {
@@ -45,39 +55,44 @@ pub(in crate::fabric) fn run(
         // A controller that has just started may be about to learn of changes that the directory has missed.
         drop(control.turn()?);
         let lost = list_lost(directory, &new)?;
-        let is_repair = caution(&control, &new, &above, &lost, yes || is_dry)?;
+        let is_repair = caution(&control, &new, &above, &lost, is_confirmed || is_dry)?;
+        let change = || Change {
+            plan: Some(text.clone()),
+            above: Some(above.clone()),
+            rotate: rotate.clone(),
+            is_repair,
+            ..control.change()
+        };
+        // A repair may first have to finish a rekey, which a preview cannot do.
+        let preview =
+            if is_dry || !is_repair { Some(control.turn()?.preview(change()).map_err(advised)?) } else { None };
+        preview.iter().filter(|_| !is_repair).try_for_each(refuse_overruled)?;
+        // A repair repeats the removals since the backup, whose sites have been drained then.
+        let old = if is_repair { new.clone() } else { directory.applied()? };
+        let drain = Drain::between(&control, &old, &new, is_forced)?;
+        drain.check()?;
+        if !is_dry {
+            drain.run("nothing was changed")?;
+        }
 
         let turn = control.turn()?;
         anyhow::ensure!(list_lost(directory, &new)? == lost, "another command has changed the fabric meanwhile");
         let before = directory.bundle().ok();
         let beside_bundle = directory.changes_beside_bundle(&text);
-        let (plan, above) = (Some(text), Some(above));
-        let change = || Change {
-            plan: plan.clone(),
-            above: above.clone(),
-            rotate: rotate.clone(),
-            is_repair,
-            ..control.change()
-        };
         let differences = |after: &Bundle| {
             let in_bundle = before.as_ref().map(|before| glocal_fabric::diff::diff(before, after));
             [in_bundle.unwrap_or_default(), beside_bundle.clone()].concat()
         };
-        if is_dry || !is_repair {
-            let preview = turn.preview(change()).map_err(advised)?;
-            if !is_repair {
-                refuse_overruled(&preview)?;
-            }
-            if is_dry {
-                return show(&preview, &differences(&preview.bundle), before.as_ref(), &lost, common.json);
-            }
+        if let Some(preview) = preview.filter(|_| is_dry) {
+            return show(&preview, &differences(&preview.bundle), before.as_ref(), &lost, common.json);
         }
         let mut changed = turn.apply(change()).map_err(advised)?;
         let after = directory.bundle()?;
         drop(turn);
         changed.applied.warnings.extend(restart_warning(before.as_ref(), &after));
         let differences = differences(&after);
-        control.conclude(&changed, &differences, json!({"differences": differences}), common.json)
+        let code = control.conclude(&changed, &differences, json!({"differences": differences}), common.json)?;
+        drain.confirm(&changed).map(|()| code)
     })
 }
 

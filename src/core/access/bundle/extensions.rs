@@ -52,6 +52,9 @@ pub(super) const COMPRESSION: u16 = 10;
 /// Type of the extension with the tenant's [metered edges](Section::metered_edges). It is not critical: a broker that does not know it
 /// keeps the usual timing.
 pub(super) const METERED_EDGES: u16 = 11;
+/// Type of the extension with the tenant's [paused sites](Section::pause_of). It is not critical: a broker that does not know it keeps
+/// its clients.
+pub const PAUSED_SITES: u16 = 12;
 
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
@@ -66,6 +69,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     REGION_CAS,
     COMPRESSION,
     METERED_EDGES,
+    PAUSED_SITES,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.

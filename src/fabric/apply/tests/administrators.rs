@@ -92,7 +92,10 @@ fn an_apply_keeps_what_administrators_have_changed() {
     assert_eq!(in_force(&fabric).part(), rules(&["a", "b"]));
     // Without administrators, the plan decides again.
     fabric.plan = plan("", 2);
-    assert_eq!(apply(&fabric, 99.into()).unwrap().notes, [""; 0]);
+    let refusal = apply(&fabric, 99.into()).unwrap_err().to_string();
+    assert!(refusal.contains("end the rules that its administrators have made"), "{refusal}");
+    let consent = crate::safeguard::Consent { no_administrator: vec![tenant("tenantA")], ..Default::default() };
+    assert_eq!(apply(&fabric, Options { consent, ..99.into() }).unwrap().notes, [""; 0]);
     assert_eq!(in_force(&fabric).part(), rules(&["planned"]));
 }
 

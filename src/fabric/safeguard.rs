@@ -1,0 +1,133 @@
+//! Keeps a change from opening a *closed* tenant, in which a client may do only what a rule allows, and from taking its last
+//! administrator.
+//!
+//! Both can be far consequences of a change. For example, the removal of a region takes its administrators, and the rules that they have
+//! made end with the last of them. So this module does not look at the change. It compares the signed rules (*bundle*) in force with
+//! those that are about to be signed.
+
+use std::fmt;
+
+use glocal_core::access::bundle::{AgentRule, Bundle, Section};
+use glocal_core::access::identity::{LeafName, Principal};
+use glocal_core::name::{NodeId, TenantId};
+
+/// An effect of a change that needs the user's [`Consent`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Hazard {
+    /// A closed tenant would be open.
+    #[error("this would open the closed tenant '{0}': each client without rules could read and write everything")]
+    Opens(TenantId),
+    /// No administrator of a closed tenant could act any more.
+    #[error("this would leave the closed tenant '{0}' without an administrator")]
+    LastAdministrator(TenantId),
+    /// The tenant's rules would end, because only its administrators have them.
+    #[error("this would leave '{0}' without an administrator, and end the rules that its administrators have made")]
+    EndsRules(TenantId),
+}
+
+/// The hazards of a refused change. It has at least one.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct Hazards(pub Vec<Hazard>);
+
+impl fmt::Display for Hazards {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines: Vec<_> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&lines.join("\n"))
+    }
+}
+
+/// The hazards that the user accepts.
+#[derive(Clone, Debug, Default)]
+pub struct Consent {
+    /// Closed tenants that may become open.
+    pub open: Vec<TenantId>,
+    /// Tenants that may lose their last administrator.
+    pub no_administrator: Vec<TenantId>,
+    /// True for a step that only completes a change which was checked at its start.
+    pub is_complete: bool,
+}
+
+impl Consent {
+    /// Checks that the user accepts all of these hazards.
+    ///
+    /// # Errors
+    /// The others.
+    pub fn check(&self, mut hazards: Vec<Hazard>) -> Result<(), Hazards> {
+        hazards.retain(|hazard| !self.accepts(hazard));
+        if hazards.is_empty() { Ok(()) } else { Err(Hazards(hazards)) }
+    }
+
+    fn accepts(&self, hazard: &Hazard) -> bool {
+        let (accepted, tenant) = match hazard {
+            Hazard::Opens(tenant) => (&self.open, tenant),
+            Hazard::LastAdministrator(tenant) | Hazard::EndsRules(tenant) => (&self.no_administrator, tenant),
+        };
+        self.is_complete || accepted.contains(tenant)
+    }
+}
+
+/// The part of a tenant's state that decides about hazards.
+#[derive(Clone, Debug)]
+pub struct Protection<'s> {
+    /// Its part of the bundle.
+    pub section: &'s Section,
+    /// Its [`acting`] administrators.
+    pub acting: Vec<NodeId>,
+}
+
+impl<'s> Protection<'s> {
+    /// Returns the state of a tenant in a bundle. `leaves` are the known certificates of administrators.
+    #[must_use]
+    pub fn of(bundle: &Bundle, section: &'s Section, leaves: &[LeafName]) -> Self {
+        Self { section, acting: acting(bundle, section, leaves) }
+    }
+
+    /// Returns the hazards of a change from this state to the `next` one.
+    #[must_use]
+    pub fn hazards(&self, next: &Protection<'_>) -> Vec<Hazard> {
+        let (before, after) = (self.section, next.section);
+        let tenant = || after.tenant.clone();
+        let was_closed = AgentRule::are_closed(&before.rules);
+        let ends_office = !before.administrators.agents.is_empty() && after.administrators.agents.is_empty();
+        let ends_keys = !self.acting.is_empty() && next.acting.is_empty();
+        let has_own_rules = before.administrators.revision > 0;
+
+        let mut hazards = Vec::new();
+        if ends_office && has_own_rules && before.rules.iter().any(|rule| !after.rules.contains(rule)) {
+            hazards.push(Hazard::EndsRules(tenant()));
+        } else if was_closed && (ends_office || ends_keys) {
+            hazards.push(Hazard::LastAdministrator(tenant()));
+        }
+        if was_closed && !AgentRule::are_closed(&after.rules) {
+            hazards.push(Hazard::Opens(tenant()));
+        }
+        hazards
+    }
+}
+
+/// Returns the administrators that can act, or can join to do so. One that is revoked counts again with a later certificate.
+#[must_use]
+pub fn acting(bundle: &Bundle, section: &Section, leaves: &[LeafName]) -> Vec<NodeId> {
+    let can_act = |place: &&NodeId| {
+        let (region, agent) = (place.region(), place.agent());
+        let issuers: Vec<_> = section.issuers.iter().filter(|issuer| issuer.regions.contains(region)).collect();
+        let is_own = |leaf: &&LeafName| {
+            leaf.tenant == section.tenant && leaf.region.as_ref() == Some(region) && leaf.agent.as_ref() == Some(agent)
+        };
+        let own: Vec<_> = leaves.iter().filter(is_own).collect();
+        let has_key = if own.is_empty() {
+            bundle.revoked_before(&section.tenant, region, agent, false).is_none()
+        } else {
+            own.iter().any(|leaf| !issuers.iter().any(|issuer| bundle.revokes(leaf, issuer.key)))
+        };
+        has_key && !issuers.is_empty()
+    };
+    section.administrators.agents.iter().filter(can_act).cloned().collect()
+}
+
+/// Returns true if the tenant's rules keep an administrator from sending requests through a broker.
+#[must_use]
+pub fn lacks_rules(section: &Section, administrator: &NodeId) -> bool {
+    let (region, agent) = (administrator.region().clone(), administrator.agent().clone());
+    section.check_reach(&Principal::announced(section.tenant.clone(), Some(region), Some(agent))).is_err()
+}
