@@ -174,8 +174,9 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
     warn_of_open_tokens(&tokens, &name);
-    let enrolled = control.decide(|issuer| Ok(issuer.enrolled(&tenant, Some(&place))?))?.names;
     let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
+    let enrolled = control.decide(|issuer| Ok(issuer.enrolled(&tenant, Some(&place))?));
+    let enrolled = enrolled.with_context(|| format!("{name} is revoked, but its clients were not looked up"))?.names;
     let open = spread.lacking(&changed.plan, Some(&tenant));
     let revoked_brokers = spread.revoked(&changed.plan, &tenant);
     let mut done = lines(&name, &tenant, &enrolled);

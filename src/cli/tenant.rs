@@ -19,7 +19,7 @@ use serde_json::json;
 use self::change::{Change, Mode};
 use self::desk::Desk;
 use super::connect::{ConnectArgs, connect};
-use super::consent::{self, ConsentArgs};
+use super::consent::ConsentArgs;
 use super::control::WaitArgs;
 use super::output::{self, Out, complain};
 use super::rules::{grants_document, rules_document};
@@ -32,6 +32,7 @@ mod change;
 mod declared;
 mod desk;
 mod keys;
+mod safeguard;
 mod steps;
 mod streams;
 
@@ -192,7 +193,7 @@ pub(super) fn revoke(
         let added = revocations();
         let mut part = held.clone();
         part.revocations.extend_from_slice(&added);
-        consent::check_request(options, tenant, (&held, &part), consent).await?;
+        safeguard::check_request(options, tenant, (&held, &part), consent).await?;
         if held.revocations.is_empty() {
             let text = "from now on, only 'glocal tenant apply' changes this tenant's rules; those in the operator's plan have no effect";
             complain("note", text);

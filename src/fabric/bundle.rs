@@ -16,7 +16,7 @@ use glocal_core::access::bundle::{
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::listener::Listener;
-use glocal_core::name::{Label, TenantId};
+use glocal_core::name::{Label, SiteName, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots};
 use glocal_wire::bundle::{BundleCodecError, Envelope, decode_head, decode_section, encode_head, encode_section};
@@ -199,13 +199,13 @@ impl Contents {
         self.list(sections)
     }
 
-    /// Pauses sites.
-    pub(crate) fn pause(&mut self, pause: &crate::apply::Pause) -> Result<(), BundleFileError> {
+    /// Pauses sites, each given with its tenant.
+    pub(crate) fn pause(&mut self, sites: &[(TenantId, SiteName)], end: UnixTime) -> Result<(), BundleFileError> {
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
         for section in &mut sections {
-            let own = pause.sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
+            let own = sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
             let own: Vec<_> = own.map(|(_, site)| site).collect();
-            section.set_pause(&own, pause.end);
+            section.set_pause(&own, end);
         }
         self.list(sections)
     }

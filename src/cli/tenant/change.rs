@@ -17,7 +17,7 @@ use serde_json::json;
 use super::declared::Declared;
 use super::desk::Desk;
 use super::steps::Steps;
-use super::{cautions, streams};
+use super::{cautions, safeguard, streams};
 use crate::clients::warn_of_confinement;
 use crate::connect::connect;
 use crate::control::WaitArgs;
@@ -93,7 +93,7 @@ impl Change<'_> {
         if self.mode != Mode::Diff && !lines.is_empty() {
             let is_outdated = file.base.is_some_and(|base| base != held.digest);
             anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
-            crate::consent::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
+            safeguard::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
             cautions::check_own_rights(self.options, &after)?;
             if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
                 desk.check_releases().await?;

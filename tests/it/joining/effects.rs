@@ -34,6 +34,7 @@ fn a_renewal_a_pause_or_a_deletion_says_what_it_has_not_done() {
     let hq = &hub.machine;
     let root = hq.path("state/fabric/root/root.pem");
     said(hq, &format!("context add bare --server 127.0.0.1:{} --root {}", hub.port, root.display()), 0);
+    says(hq, "context list", 0, "bare");
     says(hq, "renew bare", 0, "not renewable");
     says(hq, "renew bare --force", 1, "not renewable");
 

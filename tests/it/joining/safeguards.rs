@@ -31,7 +31,7 @@ fn the_last_administrator_of_a_closed_tenant_is_revoked_only_with_its_flag() {
     let hub = closed_hub();
     let hq = &hub.machine;
     let token = hq.ok(&["token", "create", "--agent", "acme/hq/adder"]);
-    let region = format!("[[revocation]]\nregion = 'hq'\nissued_before = '{}'\n", glocal_fabric::apply::now());
+    let region = format!("[[revocation]]\nregion = 'hq'\nbefore = '{}'\n", glocal_fabric::apply::now());
     let region = file(hq, "region.toml", &format!("unlisted = 'deny'\n{}{region}", rules_of("admin")));
     for line in [
         "revoke --agent acme/hq/admin --force".to_owned(),

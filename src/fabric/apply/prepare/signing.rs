@@ -195,7 +195,7 @@ impl Work<'_> {
             }
             revocations.add(&running.revocations);
             contents.revoke(&revocations)?;
-            running.pause.iter().try_for_each(|pause| contents.pause(pause))?;
+            running.pause.iter().try_for_each(|pause| contents.pause(&pause.sites, pause.end))?;
         } else {
             contents.revoke(&removed.revocations(self.plan))?;
         }
