@@ -19,7 +19,7 @@ must 'a tenant is removed' on hq fabric remove tenant old --yes
 must 'a site is removed' on hq fabric remove site acme west --yes
 new_ca "$RUN/own" 'own CA'
 must 'a tenant with its own CA is added' on hq fabric add tenant gamma --regions hq,west --ca "$RUN/own.pem"
-sed -i -e '1i max_payload = "2 MiB"' -e '/^id = "acme"/a weight = 3\nbytes_per_s = "5 MiB"\nclass_weights = { bulk = 2 }\nmqtt = { backlog_messages = 7 }' \
+sed -i -e 's/^max_payload = .*/max_payload = "3 MiB"/' -e '/^id = "acme"/a weight = 3\nbytes_per_s = "5 MiB"\nclass_weights = { bulk = 2 }\nmqtt = { backlog_messages = 7 }' \
     -e '/^id = "gamma"/a sealed_at = ["hq/broker", "west/b1"]' "$PLAN"
 cat >>"$PLAN" <<'END'
 [[rule]]
