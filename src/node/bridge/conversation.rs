@@ -74,6 +74,7 @@ impl Conversation<'_> {
         // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's bundle.
         changes.mark_changed();
         let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
+        recheck.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut link_state = LinkStateStream::new(follower.link());
         loop {
             tokio::select! {

@@ -39,6 +39,7 @@ pub(super) async fn run(
     let mut rest = FineTimer::new(context.clock);
     let Some(window) = Window::of(connection) else { return without_window() };
     let mut sweep = tokio::time::interval(SWEEP);
+    sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut probe = tokio::time::interval(Duration::from_millis(PATH_PROBE_MS / 2));
     probe.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -38,6 +38,7 @@ pub(crate) async fn run(
     let mut follow = tokio::time::interval(Duration::from_millis(FOLLOW_MS));
     follow.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sweep = tokio::time::interval(Duration::from_millis(SWEEP_MS));
+    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let settle = tokio::time::sleep(Duration::from_millis(SETTLE_MS));
     tokio::pin!(settle);
     // A node without edges does not have to wait.

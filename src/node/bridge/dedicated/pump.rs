@@ -22,6 +22,7 @@ pub(in super::super) async fn run(
 ) -> std::convert::Infallible {
     let mut rest = FineTimer::new(context.clock);
     let mut sweep = tokio::time::interval(SWEEP);
+    sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let writes = tokio::select! {
             due = writer::next(context, link, None, |lanes| take(context, link, queues, &mut writer, lanes)) => match due {

@@ -162,6 +162,7 @@ async fn converse(
 ) -> Ended {
     let mut changes = bridge.context.changes.subscribe();
     let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
+    recheck.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut opened = Some(opened);
     // The peer has already accepted a connection that this side dialled.
     if bridge.point.dialled
