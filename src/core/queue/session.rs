@@ -42,6 +42,8 @@ pub struct SessionHandle {
     echo: bool,
     dialect: Dialect,
     remote: Mutex<Option<SocketAddr>>,
+    /// Principal of the connection that has resumed the session last. Its certificate may be newer than that of `principal`.
+    resumed_by: Mutex<Option<Arc<Principal>>>,
     inbox: Inbox<SessionLanes>,
     /// Account of its tenant, which pays for its subscriptions.
     account: Option<Arc<Account>>,
@@ -79,6 +81,7 @@ impl SessionHandle {
             echo,
             dialect: Dialect::Native,
             remote: Mutex::new(None),
+            resumed_by: Mutex::new(None),
             inbox,
             account: None,
             waits: AtomicBool::new(false),
@@ -120,6 +123,16 @@ impl SessionHandle {
     /// Sets the address of a client that has resumed the session.
     pub fn reconnect_from(&self, remote: Option<SocketAddr>) {
         *self.remote.lock() = remote;
+    }
+
+    /// Notes the principal of a connection that has resumed the session.
+    pub fn resume_as(&self, principal: &Arc<Principal>) {
+        *self.resumed_by.lock() = Some(Arc::clone(principal));
+    }
+
+    /// Returns the principal of the latest connection, which has the certificate that the client uses now.
+    pub fn latest_principal(&self) -> Arc<Principal> {
+        self.resumed_by.lock().clone().unwrap_or_else(|| Arc::clone(&self.principal))
     }
 
     /// Notes that the session's native frames are translated from and to HTTP.

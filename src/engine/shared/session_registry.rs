@@ -190,8 +190,8 @@ impl SessionRegistry {
         let Some(members) = self.members(tenant) else { return Vec::new() };
         let members = members.lock();
         let handles = members.open.values().map(|entry| &entry.handle);
-        let wanted = handles.filter(|handle| is_wanted(handle.principal()) && handle.remote().is_some());
-        wanted.map(|handle| Arc::clone(handle.principal())).collect()
+        let principals = handles.filter(|handle| handle.remote().is_some()).map(|handle| handle.latest_principal());
+        principals.filter(|principal| is_wanted(principal)).collect()
     }
 
     /// Returns the principals of a tenant's sessions that have lost messages for lack of room.

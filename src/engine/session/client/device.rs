@@ -51,6 +51,7 @@ impl Client {
     pub(crate) fn resume(&mut self, identity: &mut Identity) {
         let Identity { shared, principal, id, remote } = identity;
         *id = self.session.id();
+        self.session.resume_as(principal);
         self.session.reconnect_from(*remote);
         if self.sender.uid() != principal.uid() {
             self.sender = Sender::local(shared.numbers.sender(), shared.own, *id, principal);
