@@ -498,8 +498,8 @@ where
     fn retain(&self) -> Result<(), End<M::End>> {
         let principal = self.machine.principal();
         let standing = standing::check(&self.context, &self.chain, principal);
-        if standing == Err(Deny::CertExpired) {
-            self.context.trust().ending().note_ended(principal, unix_now());
+        if matches!(standing, Err(Deny::CertExpired | Deny::CertNotYetValid)) {
+            self.context.trust().ending().note_refused(principal, unix_now());
         }
         standing.map_err(End::Ours)
     }

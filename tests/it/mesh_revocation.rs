@@ -159,7 +159,7 @@ fn status_names_a_bundle_that_is_not_in_force_also_after_a_restart() {
         for _ in ["while it runs", "after a restart"] {
             assert_eq!(bundle(&broker)["refused"][0]["reason"], reason);
             let shown = String::from_utf8(site.ask(REGION_A, &["status"]).stdout).unwrap();
-            assert!(shown.contains("\nrefused bundle from ") && shown.contains(reason), "{shown}");
+            assert!(shown.contains("\nwarning: refused bundle from ") && shown.contains(reason), "{shown}");
             assert!(!site.is_revoked(REGION_A, "alice"));
             broker.kill();
             broker = Process::start(&site.brokers, REGION_A);

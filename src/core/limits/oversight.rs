@@ -17,9 +17,11 @@ pub const PROBLEM_CLIENTS_MAX: usize = 100;
 pub const PROBLEM_NAMES_BYTES_MAX: usize = 200;
 /// Maximum number of clients of one tenant that a broker remembers for one cause of refusals.
 pub const REFUSED_CLIENTS_MAX: usize = 1_024;
+/// Number of a store's records of refusals from which on further full streams of the tenant share one.
+pub const REFUSAL_RECORDS_MAX: usize = 32;
 /// Free part of a quota below which it counts as full, in bytes: the size of a large reading. In a small quota, it is one percent.
 pub const QUOTA_FULL_BYTES: u64 = 4_096;
-/// Maximum number of expired certificates whose keys a broker waits to see proved.
+/// Maximum number of certificates outside their dates whose keys a broker waits to see proved.
 pub const UNPROVED_CERTIFICATES_MAX: usize = 1_024;
 /// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
 pub const HEALTH_PROBLEMS_MAX: usize = 16;

@@ -1,4 +1,4 @@
-//! Tracks the clients whose certificates end soon, or have ended.
+//! Tracks the clients whose certificates end soon, have ended, or have not begun.
 //!
 //! It checks the certificate that a connection has presented, so it also finds a program that has not loaded its renewed file. The
 //! open connections are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients
@@ -48,9 +48,11 @@ pub(crate) struct Certificates {
     pub(crate) ending: Vec<EndingCertificates>,
     /// Tenant ids, with their clients that have no valid certificate any more.
     pub(crate) ended: Vec<(String, ClientNames)>,
+    /// The same for clients that have no valid certificate yet.
+    pub(crate) early: Vec<(String, ClientNames)>,
 }
 
-/// Memory of the clients that have come with a certificate that ends soon, or has ended.
+/// Memory of the clients that have come with a certificate that ends soon, or is not valid.
 #[derive(Debug)]
 pub(crate) struct Ending {
     tenants: Mutex<BTreeMap<TenantId, Clients>>,
@@ -67,6 +69,15 @@ struct Seen {
     remembered_until: Time,
     /// True if the name has connected with a newer certificate since. The entry stays, so that a copy of the old one is no problem.
     is_replaced: bool,
+}
+
+/// The remembered clients of one tenant, by the state of their certificates.
+#[derive(Debug, Default)]
+struct Sorted {
+    /// The ends of their certificates, by name.
+    ending: BTreeMap<String, UnixTime>,
+    ended: ClientNames,
+    early: ClientNames,
 }
 
 impl Default for Ending {
@@ -92,12 +103,12 @@ impl Ending {
         (!was_known).then_some(ends)
     }
 
-    /// Notes a client that was refused because its certificate has ended. It must have proved its key.
-    pub(crate) fn note_ended(&self, client: &Principal, date: UnixTime) {
+    /// Notes a client that was refused for the dates of its certificate. It must have proved its key.
+    pub(crate) fn note_refused(&self, client: &Principal, date: UnixTime) {
         let Some(certificate) = Credential::of(client) else { return };
         let mut tenants = self.tenants.lock();
         let clients = tenants.entry(client.tenant().clone()).or_default();
-        clients.remember_ended(client.short_name(), certificate, date, self.clock.now());
+        clients.remember_refused(client.short_name(), certificate, date, self.clock.now());
     }
 
     /// Returns the reports of `one` tenant, or of each that has such clients.
@@ -117,34 +128,31 @@ impl Ending {
         }
         let mut found = Certificates::default();
         for tenant in keys.into_iter().filter_map(|key| tenants.by_key(key)) {
-            let remembered = self.tenants.lock().get_mut(tenant.id()).map(|of| of.ends(bundle, date, self.clock.now()));
-            let (ended, ending) = remembered.into_iter().flatten().partition(|(_, ends)| *ends < date);
+            let remembered = self.tenants.lock().get_mut(tenant.id()).map(|of| of.sort(bundle, date, self.clock.now()));
+            let Sorted { ending, ended, early } = remembered.unwrap_or_default();
             found.ending.extend(ending_of(shared, tenant, ending, date));
-            found
-                .ended
-                .extend(self.ended_of(shared, tenant, ended, date).map(|names| (tenant.id().to_string(), names)));
+            found.ended.extend(refused_of(shared, tenant, ended, date));
+            found.early.extend(refused_of(shared, tenant, early, date));
         }
         found.ending.sort_by_key(|report| report.first.first().map(|client| client.expires));
         found
     }
+}
 
-    /// Returns those of the clients with ended certificates that have no connection with a valid one.
-    fn ended_of(
-        &self,
-        shared: &Shared,
-        tenant: &Tenant,
-        mut ended: BTreeMap<String, UnixTime>,
-        date: UnixTime,
-    ) -> Option<ClientNames> {
-        if ended.is_empty() {
-            return None;
-        }
-        for client in shared.session_registry.connected(tenant.key(), |client| client.not_after() >= Some(date)) {
-            ended.remove(&client.short_name());
-        }
-        let is_partial = self.tenants.lock().get(tenant.id()).is_some_and(|of| of.0.len() >= ENDING_REMEMBERED_MAX);
-        Some(ClientNames { is_partial, ..ended.into_keys().collect() }).filter(|names| !names.is_empty())
+/// Returns those of a tenant's refused clients that have no connection with a valid certificate.
+fn refused_of(
+    shared: &Shared,
+    tenant: &Tenant,
+    mut refused: ClientNames,
+    date: UnixTime,
+) -> Option<(String, ClientNames)> {
+    if refused.is_empty() {
+        return None;
     }
+    let working = shared.session_registry.connected(tenant.key(), |client| client.not_after() >= Some(date));
+    let working: BTreeSet<_> = working.iter().map(|client| client.short_name()).collect();
+    refused.names.retain(|name| !working.contains(name));
+    (!refused.is_empty()).then(|| (tenant.id().to_string(), refused))
 }
 
 /// Returns the report about the open connections of a tenant, and about its remembered clients with the ends of their certificates.
@@ -185,8 +193,8 @@ impl Clients {
         was_known
     }
 
-    /// Remembers an ended certificate, unless the name has a newer one.
-    fn remember_ended(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) {
+    /// Remembers a refused certificate, unless the name has a newer one.
+    fn remember_refused(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) {
         let ends = certificate.leaf.not_after;
         match self.0.get_mut(&name).filter(|seen| now < seen.remembered_until) {
             Some(seen) if seen.is_replaced && seen.ends() >= ends => seen.remembered_until = Seen::until(now),
@@ -195,17 +203,26 @@ impl Clients {
         }
     }
 
-    /// Returns the ends of the certificates that need attention, by name. Forgets those that are old or revoked.
-    fn ends(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> Vec<(String, UnixTime)> {
+    /// Returns the clients that need attention. Forgets the certificates that are old or revoked, or that a corrected clock has made good.
+    fn sort(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> Sorted {
         self.0.retain(|_, seen| {
             let Credential { leaf, issuer } = &seen.certificate;
-            // The clock may have been corrected since.
-            let is_late = ends_soon(leaf.not_before, leaf.not_after, date);
+            let is_good = leaf.not_before <= date && !ends_soon(leaf.not_before, leaf.not_after, date);
             let is_revoked = bundle.revokes(leaf, *issuer) || bundle.is_stolen(&leaf.tenant, *issuer);
-            now < seen.remembered_until && is_late && !is_revoked
+            now < seen.remembered_until && !is_good && !is_revoked
         });
-        let current = self.0.iter().filter(|(_, seen)| !seen.is_replaced);
-        current.map(|(name, seen)| (name.clone(), seen.ends())).collect()
+        let refused = ClientNames { names: Vec::new(), is_partial: self.0.len() >= ENDING_REMEMBERED_MAX };
+        let mut sorted = Sorted { ending: BTreeMap::new(), ended: refused.clone(), early: refused };
+        for (name, seen) in self.0.iter().filter(|(_, seen)| !seen.is_replaced) {
+            if seen.ends() < date {
+                sorted.ended.names.push(name.clone());
+            } else if date < seen.certificate.leaf.not_before {
+                sorted.early.names.push(name.clone());
+            } else {
+                sorted.ending.insert(name.clone(), seen.ends());
+            }
+        }
+        sorted
     }
 }
 

@@ -1,6 +1,6 @@
-//! Keeps the clients with ended certificates between two steps of their handshakes.
+//! Keeps the clients whose certificates have ended, or have not begun, between two steps of their handshakes.
 //!
-//! A certificate is public, so it proves nothing about who has sent it. The verifier therefore lets an ended one pass, and refuses the
+//! A certificate is public, so it proves nothing about who has sent it. The verifier therefore lets such a one pass, and refuses the
 //! handshake at its next message, in which the client proves its key. Only then is the client a problem for the operator.
 //!
 //! Admission does not depend on this. If an entry is lost, the listener refuses the client when it identifies it after the handshake.
@@ -18,19 +18,19 @@ use rustls_pki_types::CertificateDer;
 
 use super::Trust;
 
-/// Clients with ended certificates, by the fingerprints of these.
+/// The clients with the reasons for their refusals, by the fingerprints of their certificates.
 #[derive(Debug, Default)]
-pub(super) struct Unproved(Mutex<BTreeMap<[u8; 32], Principal>>);
+pub(super) struct Unproved(Mutex<BTreeMap<[u8; 32], (Principal, Deny)>>);
 
 impl Trust {
-    /// Returns true if only its end is against a client's certificate. [`Self::note_proof`] must then refuse the handshake.
-    pub(super) fn await_proof(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
-        let Some((leaf, client)) = chain.first().zip(self.ended_client(chain, now)) else { return false };
+    /// Returns true if only its dates are against a client's certificate. [`Self::note_proof`] must then refuse the handshake.
+    pub(super) fn await_proof(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> bool {
+        let Some((leaf, client)) = chain.first().zip(self.untimely_client(chain, reason, now)) else { return false };
         let mut unproved = self.unproved.0.lock();
         if unproved.len() >= UNPROVED_CERTIFICATES_MAX {
             unproved.pop_first();
         }
-        unproved.insert(fingerprint(leaf).0, client);
+        unproved.insert(fingerprint(leaf).0, (client, reason));
         true
     }
 
@@ -45,28 +45,31 @@ impl Trust {
     /// Notes that a client has proved the key of its certificate.
     ///
     /// # Errors
-    /// [`Deny::CertExpired`] if this certificate has ended.
+    /// The reason, if this certificate was refused for its dates.
     pub(super) fn note_proof(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Deny> {
         let unproved = self.unproved.0.lock();
         let client = if unproved.is_empty() { None } else { unproved.get(&fingerprint(leaf).0) };
-        let Some(client) = client else { return Ok(()) };
-        self.ending.note_ended(client, now);
-        Err(Deny::CertExpired)
+        let Some((client, reason)) = client else { return Ok(()) };
+        self.ending.note_refused(client, now);
+        Err(*reason)
     }
 
-    /// Returns the client of a chain that the present bundle would have admitted at its last valid time.
-    fn ended_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Principal> {
+    /// Returns the client of a chain that was refused for its dates, if the present bundle would admit it at the nearest valid time.
+    fn untimely_client(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> Option<Principal> {
         let verify = |chain, time| verify_client(&self.roots, &self.bundle, chain, time);
-        let claimed = leaf_name(chain.first()?).ok()?;
-        // Anybody can send a valid leaf with an old CA, and that must not refuse its owner. So the leaf must have ended by itself.
-        let has_ended = claimed.not_after < now || verify(chain.get(..1)?, now) == Err(Deny::CertExpired);
-        if !has_ended {
-            return None;
-        }
+        let is_of_dates = matches!(reason, Deny::CertExpired | Deny::CertNotYetValid);
+        let claimed = leaf_name(chain.first().filter(|_| is_of_dates)?).ok()?;
+        // Anybody can send a valid leaf with an old CA, and that must not refuse its owner. So the leaf must fail by itself.
+        let nearest = match reason {
+            Deny::CertNotYetValid if now < claimed.not_before => claimed.not_before,
+            Deny::CertExpired if claimed.not_after < now => claimed.not_after,
+            Deny::CertExpired if verify(chain.get(..1)?, now) == Err(reason) => claimed.not_before,
+            _ => return None,
+        };
         // A CA may have ended before the leaf.
-        let verified = verify(chain, claimed.not_after).or_else(|_| verify(chain, claimed.not_before)).ok()?;
-        let ends = verified.leaf.not_after;
-        let role = self.bundle.admit_client(&verified.leaf, verified.issuer, Connection::Existing, ends).ok()?;
-        (ends < now).then(|| self.principal(&verified, role))
+        let verified = verify(chain, nearest).or_else(|_| verify(chain, claimed.not_before)).ok()?;
+        let valid = verified.leaf.not_before;
+        let role = self.bundle.admit_client(&verified.leaf, verified.issuer, Connection::Existing, valid).ok()?;
+        Some(self.principal(&verified, role))
     }
 }

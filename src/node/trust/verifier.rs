@@ -74,7 +74,7 @@ impl PeerVerifier {
         };
         let uid = glocal_pki::fingerprint(leaf).uid();
         trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain));
-        if reason == Deny::CertExpired && self.is_for_clients() && trust.await_proof(&chain, now) {
+        if self.is_for_clients() && trust.await_proof(&chain, reason, now) {
             return Ok(());
         }
         Err(match self.foreign(reason, leaf) {
@@ -87,7 +87,7 @@ impl PeerVerifier {
         matches!(self.expected, Expected::Client | Expected::Device)
     }
 
-    /// Refuses a client that has proved the key of an ended certificate, see [`super::unproved`].
+    /// Refuses a client that has proved the key of a certificate outside its dates, see [`super::unproved`].
     fn after_proof(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         if self.is_for_clients() { self.trust.now().note_proof(leaf, unix_now()).map_err(refuse) } else { Ok(()) }
     }

@@ -136,6 +136,14 @@ fn an_ended_certificate_is_critical_only_with_its_key_and_until_it_is_renewed_or
     said(hq, "revoke --agent acme/hq/drill", 0);
     await_problems(&hub, &json!([]));
     said(hq, "status --check", 0);
+
+    // The renewed certificate has not begun for a broker whose clock is behind.
+    let renewed = |file: &str| press.path(&format!("config/keys/press/{file}"));
+    hq.set_day(92);
+    assert_eq!(alert_for(&hub, &renewed("agent.pem"), &renewed("agent.key")), expired);
+    assert_eq!(of_clients(&hub), json!([["critical", "certificates-early", ["hq/press"]]]));
+    hq.set_day(93);
+    await_problems(&hub, &json!([]));
 }
 
 #[test]

@@ -125,6 +125,8 @@ catalogue! {
     CertificatesEnd in Clients;
     /// Certificates of clients have ended.
     CertificatesEnded in Clients;
+    /// Certificates of clients have not begun, by the broker's clock.
+    CertificatesEarly in Clients;
     /// A limit of stored MQTT sessions is nearly used, or a client is above its share of it.
     SessionRoom in Clients;
     /// A stream refuses messages at a limit of its own.

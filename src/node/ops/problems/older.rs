@@ -22,7 +22,7 @@ pub(super) fn facts(status: &Status) -> Facts {
         remarks: remarks(status),
         certificate: status.certificate.as_ref().map(certificate),
         bundle: Some(status.bundle.clone()),
-        clients: Certificates { ending: status.ending_certificates.clone(), ended: Vec::new() },
+        clients: Certificates { ending: status.ending_certificates.clone(), ..Certificates::default() },
         mesh: Mesh { own_edges: status.edges.iter().filter_map(failed_edge).collect(), ..Mesh::default() },
         brokers: status.brokers.clone(),
         store: Store {

@@ -143,7 +143,11 @@ fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage)
     Some(Problem::new(Level::Warning, Reason::CountFull, title, cause, step).tenant(&owner.tenant))
 }
 
-fn of_queue(owner: &Owner, Queue { stream, consumer, backlog }: &Queue) -> Option<Problem> {
+fn of_queue(owner: &Owner, Queue { stream, consumer, is_of_copy, backlog }: &Queue) -> Option<Problem> {
+    // The store of the copy knows why it waits.
+    if *is_of_copy {
+        return None;
+    }
     let queue = || format!("Queue {stream}/{consumer} of {}", owner.tenant);
     let stuck = |cause| {
         let step = owner.command("stream metrics", None);

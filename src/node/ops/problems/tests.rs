@@ -155,6 +155,14 @@ fn only_a_copy_that_collects_from_sites_can_be_critical() {
 }
 
 #[test]
+fn the_consumer_of_a_copy_is_no_stuck_queue() {
+    let backlog =
+        Backlog { pending: 2, unacknowledged: 0, dead: 0, pulls: 0, waiting_ms: 61_000, state: QueueState::NoWorker };
+    let queue = Queue { stream: "readings".into(), consumer: "copy".into(), is_of_copy: true, backlog };
+    assert_eq!(levels(&home(|survey| survey.queues.push((ACME, queue)))), []);
+}
+
+#[test]
 fn messages_that_were_missed_long_ago_are_no_problem() {
     let mut facts =
         home(|survey| survey.copies.push((ACME, CopyReport { missed: 7, ..copy(CopyState::Current, true, 0) })));
@@ -226,7 +234,10 @@ fn no_tenant_cause_or_client_pushes_another_out_of_a_report() {
         Backlog { pending: 2, unacknowledged: 1, dead: 0, pulls: 0, waiting_ms: 61_000, state: QueueState::NoWorker };
     let mut facts = home(|survey| {
         for number in 0..100 {
-            survey.queues.push((ACME, Queue { stream: "jobs".into(), consumer: format!("w{number}"), backlog }));
+            survey.queues.push((
+                ACME,
+                Queue { stream: "jobs".into(), consumer: format!("w{number}"), is_of_copy: false, backlog },
+            ));
             survey.refusals.push((ACME, refusal(Room::Stream, false, &format!("s{number}"), "plant/greedy")));
         }
         survey.refusals.push((ACME, refusal(Room::Stream, false, "orders", "plant/press")));
@@ -245,7 +256,7 @@ fn no_tenant_cause_or_client_pushes_another_out_of_a_report() {
 fn the_name_of_a_stream_cannot_change_a_command_and_a_count_cannot_change_a_text() {
     let of = |state, pending| {
         let backlog = Backlog { pending, unacknowledged: 1, dead: pending, pulls: 0, waiting_ms: 61_000, state };
-        let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), backlog };
+        let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), is_of_copy: false, backlog };
         let mut facts = home(|survey| survey.queues.push((ACME, queue)));
         facts.store.owners.get_mut(&ACME).unwrap().site = SiteName::parse("plant").ok();
         find(&facts).problems.remove(0)

@@ -17,6 +17,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();
     found.extend(facts.certificate.as_ref().map(|certificate| own_certificate(facts, certificate)));
     found.extend(facts.clients.ended.iter().map(|(tenant, clients)| ended(tenant, clients)));
+    found.extend(facts.clients.early.iter().map(|(tenant, clients)| early(tenant, clients)));
     found.extend(facts.clients.ending.iter().map(ending));
     let Some(bundle) = &facts.bundle else { return found };
     found.extend(end_of_bundle(facts, bundle));
@@ -60,6 +61,15 @@ fn ended(tenant: &str, clients: &ClientNames) -> Problem {
     let cause = format!("{clients}; renew each certificate and let its program load the new file, or revoke the name");
     let text = format!("certificates of {tenant} have ended, so these clients are refused: {cause}");
     let problem = Problem::new(Level::Critical, Reason::CertificatesEnded, title, cause, list_clients(tenant));
+    problem.text(text).tenant(tenant).clients(clients)
+}
+
+fn early(tenant: &str, clients: &ClientNames) -> Problem {
+    let title = format!("Certificates have not begun: {} of {tenant}", counted(clients.names.len() as u64, "client"));
+    let cause = format!("{clients}; correct this broker's clock, or renew them if the controller's clock was ahead");
+    let text = format!("certificates of {tenant} have not begun, so these clients are refused: {cause}");
+    let problem =
+        Problem::new(Level::Critical, Reason::CertificatesEarly, title, cause, Step::shell("date".to_owned()));
     problem.text(text).tenant(tenant).clients(clients)
 }
 

@@ -7,15 +7,12 @@ use std::collections::BTreeMap;
 
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS, QUOTA_FULL_BYTES};
+use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS, QUOTA_FULL_BYTES, REFUSAL_RECORDS_MAX};
 use glocal_core::outcome::{ClientNames, RefusedClients, Room};
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Operation, StreamId};
-
-/// Maximum number of streams of a tenant whose own limits have a record each. Further ones share one record.
-const STREAMS_MAX: usize = 32;
 
 /// Recent refusals of one cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +64,7 @@ impl Refusals {
     }
 
     fn note(&mut self, mut cause: Cause, stream: Option<StreamId>, now: Time) -> &mut Record {
-        if self.records.len() >= STREAMS_MAX && !self.records.contains_key(&cause) {
+        if self.records.len() >= REFUSAL_RECORDS_MAX && !self.records.contains_key(&cause) {
             cause.limited = None;
         }
         self.noted = Some(cause);

@@ -43,6 +43,8 @@ pub struct Queue {
     pub stream: String,
     /// Name of the consumer.
     pub consumer: String,
+    /// True if it serves a source or a mirror, and no worker.
+    pub is_of_copy: bool,
     /// Its figures.
     pub backlog: Backlog,
 }
@@ -190,8 +192,8 @@ impl Keeper {
 
         let queues = found.into_iter().filter_map(|(id, backlog)| {
             let stream = self.catalog.stream(id.stream).ok()?.row.config.name.clone();
-            let consumer = self.catalog.consumer(id).ok()?.row.config.name.clone();
-            Some(Queue { stream, consumer, backlog })
+            let row = &self.catalog.consumer(id).ok()?.row;
+            Some(Queue { stream, consumer: row.config.name.clone(), is_of_copy: row.copy.is_some(), backlog })
         });
         (storage, queues.collect())
     }
