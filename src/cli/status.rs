@@ -28,9 +28,9 @@ Examples:
   glocal status --json | jq '.problems[] | {level, reason, brokers, text}'
   glocal status --state-dir state --revoked carol@region-a.pem
 
-Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage. With --check, 0 also means that no
-problem is critical, and at the controller that no broker is silent, cut off or awaited. With --revoked, 0 also means that
-the certificate is revoked at this broker.";
+Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage.
+With --check, 0 also means that no problem is critical, and no broker silent, cut off or awaited.
+With --revoked, 0 also means that the certificate is revoked at this broker.";
 
 /// Number of brokers or edges above which a table leaves out the healthy ones.
 const TABLE_ROWS: usize = 20;
