@@ -53,6 +53,9 @@ pub const EVENT_PREFIX: &str = "$JS.EVENT.";
 /// Header of an update whose body is a JSON merge patch. Its value is `true`.
 pub const MERGE_HEADER: &str = "Glocal-Merge";
 
+/// Header of a request whose body is a set of changes to streams and consumers. Its value is `check` or `make`.
+pub const CHANGES_HEADER: &str = "Glocal-Changes";
+
 /// Header of a publish with the name of the only store that may take it: a site, or `home`.
 pub const EXPECTED_SITE_HEADER: &str = "Glocal-Expected-Site";
 

@@ -16,7 +16,7 @@
 //!
 //! | topic | modules |
 //! | --- | --- |
-//! | input and output; requests about streams and consumers | `operation`, `requests` |
+//! | input and output; requests about streams and consumers | `operation`, `requests`, `rehearsal` |
 //! | work in steps; state and its rows | `steps`, `state` |
 //! | storing messages | `publishing` |
 //! | delivering them; reading without a consumer | `consuming`, `reading` |
@@ -48,6 +48,7 @@ mod operation;
 mod publishing;
 mod reach;
 mod reading;
+mod rehearsal;
 mod requests;
 mod retained;
 mod sessions;
@@ -79,6 +80,7 @@ use publishing::ids::Ids;
 use publishing::republish::Outbox;
 use reading::held_gets::HeldGets;
 use reading::latest::Rescan;
+pub use rehearsal::Rehearsal;
 use requests::advisory::Advisories;
 pub use requests::removal::{Removal, RemovalKind};
 use sessions::Sessions;

@@ -129,6 +129,9 @@ pub(crate) struct Defined {
     pub(crate) author: String,
     /// Sites that had these settings at their last answer.
     pub(crate) confirmed: BTreeSet<String>,
+    /// Subjects that the stream has had ever since all sites had confirmed it. It is `None` unless the subjects have changed since then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) steady_subjects: Option<Vec<String>>,
 }
 
 const fn is_zero(number: &u64) -> bool {

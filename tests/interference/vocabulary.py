@@ -341,6 +341,7 @@ HEADERS = {
     "Glocal-Expected-Site": ["home", "plant"],
     "Glocal-Headers-Dropped": ["true"],
     "Glocal-Keys": ["nats", "all"],
+    "Glocal-Changes": ["check", "make"],
     "Glocal-Merge": ["true"],
     "Glocal-Mqtt-Expiry": NUMBERS,
     "Glocal-Mqtt-Qos": ["0", "2", "3"],

@@ -12,6 +12,14 @@ pub const STREAM_FILTER_TOKENS_MAX: usize = 16;
 pub const FILTERS_PER_STREAM: usize = 8;
 /// Maximum number of filters of all consumers of one stream: a publish may visit all. A consumer without a filter counts as one.
 pub const CONSUMER_FILTERS_MAX: usize = 4096;
+/// Maximum number of requests in a set of changes: the tenant's other operations wait until all of them are checked.
+pub const CHANGE_SET_MAX: usize = 1024;
+/// Maximum number of filters in such a set: each is compared with those of all streams, or of all consumers of its queue.
+pub const CHANGE_SET_FILTERS_MAX: usize = 4096;
+/// Maximum number of refusals that the answer to such a set describes: it must fit into a message.
+pub const CHANGE_SET_REFUSALS_MAX: usize = 16;
+/// Maximum number of streams that exchange subjects at once: they change in one step.
+pub const MOVING_STREAMS_MAX: usize = 32;
 /// Maximum memory for the list of a stream's subjects, in bytes. A request for more must use a narrower filter.
 pub const SUBJECT_LIST_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Number of messages up to which a stream writes no summaries: a scan is fast, and a queue would delete them at once.

@@ -163,8 +163,9 @@ impl Operation {
 
     /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].
     pub(super) fn cost(&self) -> u64 {
-        // A batch of a migration is read and paid for once, although it takes a step for each message.
-        let payload = if self.subject.starts_with("$JS.API.MIGRATE.STORE.") { 0 } else { self.payload.len() as u64 };
+        // A batch of a migration and a set of changes are read and paid for once, although they take a step for each item.
+        let is_list = self.subject.starts_with("$JS.API.MIGRATE.STORE.") || self.is_change_set();
+        let payload = if is_list { 0 } else { self.payload.len() as u64 };
         // A request is parsed. The payload of a publish is only copied and encrypted.
         let payload_cost = if self.is_publish() { stored_cost(payload) } else { payload };
         (self.subject.len() + self.headers.len()) as u64 + payload_cost

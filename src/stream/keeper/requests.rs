@@ -3,7 +3,9 @@
 pub(super) mod advisory;
 pub(super) mod answers;
 pub(super) mod api;
+pub(super) mod changes;
 pub(super) mod consumers;
+pub(super) mod draft;
 pub(super) mod keys;
 pub(super) mod migration;
 pub(super) mod patch;

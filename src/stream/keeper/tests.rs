@@ -24,6 +24,7 @@ mod aside;
 mod atomic;
 mod batches;
 mod buckets;
+mod changes;
 mod copier;
 mod costs;
 mod counters;

@@ -2,7 +2,9 @@
 //!
 //! It travels like the request of a copy. Releases up to 0.7.0 refuse it as unreadable.
 
-use glocal_core::limits::{COPY_CREATOR_BYTES_MAX, STREAM_REQUEST_BYTES_MAX};
+use std::collections::BTreeMap;
+
+use glocal_core::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX, STREAM_REQUEST_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -13,8 +15,11 @@ use crate::codec::Write;
 /// Number that stands where a [`super::Request`] has its purpose.
 const PURPOSE: u8 = 4;
 
+/// Key among the settings that has the companions. A site of release 0.8.0 ignores it, like any setting that it does not know.
+const COMPANIONS_KEY: &str = "glocal_companions";
+
 /// Settings that a stream of the home asks of its namesake at a site.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Definition {
     /// Time of the last change in nanoseconds since 1970, or later if a clock was wrong.
     pub(crate) changed_ns: u64,
@@ -22,6 +27,9 @@ pub(crate) struct Definition {
     pub(crate) author: String,
     /// Merge patch for the stream's configuration.
     pub(crate) settings: Map<String, Value>,
+    /// Definitions of other streams, by name, that the site takes in the same step.
+    #[serde(skip)]
+    pub(crate) companions: BTreeMap<String, Self>,
 }
 
 /// Answer of a site that has no error, in JSON.
@@ -44,7 +52,13 @@ impl Definition {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION, PURPOSE];
-        let settings = serde_json::to_vec(&self.settings).unwrap_or_default();
+        let mut settings = self.settings.clone();
+        if !self.companions.is_empty() {
+            settings.insert(COMPANIONS_KEY.to_owned(), serde_json::to_value(&self.companions).unwrap_or_default());
+        }
+        // The site adds its own settings, and the sum must fit into a request. Without companions, it takes one stream after the other.
+        let settings = serde_json::to_vec(&settings).ok().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX / 4 * 3);
+        let settings = settings.unwrap_or_else(|| serde_json::to_vec(&self.settings).unwrap_or_default());
         out.number(self.changed_ns).bytes(self.author.as_bytes()).bytes(&settings);
         out
     }
@@ -56,7 +70,14 @@ impl Definition {
         let changed_ns = read.number()?;
         let author = text(&mut read, COPY_CREATOR_BYTES_MAX)?;
         let settings = read.bytes().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
-        let settings = serde_json::from_slice(settings).ok()?;
-        read.is_over().then_some(Self { changed_ns, author, settings })
+        let mut settings: Map<String, Value> = serde_json::from_slice(settings).ok()?;
+        let companions = settings.remove(COMPANIONS_KEY).map(serde_json::from_value).transpose().ok()?;
+        let companions: BTreeMap<_, _> = companions.unwrap_or_default();
+        (read.is_over() && companions.len() < MOVING_STREAMS_MAX).then_some(Self {
+            changed_ns,
+            author,
+            settings,
+            companions,
+        })
     }
 }

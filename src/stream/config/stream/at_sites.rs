@@ -19,7 +19,7 @@ impl StreamConfig {
         self.metadata.0.as_ref()?.get(AT_SITES_KEY).map(String::as_str)
     }
 
-    fn is_bucket(&self) -> bool {
+    pub(crate) fn is_bucket(&self) -> bool {
         self.name.starts_with("KV_") || self.name.starts_with("OBJ_")
     }
 

@@ -204,7 +204,7 @@ impl Keeper {
     pub(in crate::keeper) fn usage(&self) -> Value {
         let Quota { bytes, streams, consumers, .. } = self.quota;
         let limits = json!({ "bytes": bytes, "streams": streams, "consumers": consumers });
-        merged(json!(self.add_to(Totals::default())), json!({ "limits": limits, "at_sites": true }))
+        merged(json!(self.add_to(Totals::default())), json!({ "limits": limits, "at_sites": true, "changes": true }))
     }
 
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.

@@ -5,6 +5,7 @@
 //! | --- | --- | --- |
 //! | `offer` | home | sends each definition until the site has it, and shows the answers |
 //! | `take` | site | makes or changes its stream, with the rights of the definition's author |
+//! | `moves` | both | changes streams that exchange subjects together |
 //! | `trim` | site | makes room by deleting messages that the home has |
 //! | `gaps` | both | finds what the operator must know |
 //!
@@ -19,6 +20,7 @@ use glocal_core::time::Time;
 use crate::keeper::{Keeper, Progress, StepError, StreamId};
 
 mod gaps;
+mod moves;
 mod offer;
 mod take;
 mod trim;

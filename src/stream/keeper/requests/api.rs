@@ -50,6 +50,12 @@ impl Keeper {
             PAGE_REQUEST => return self.read_retained(operation),
             _ => check_api_level(operation)?,
         }
+        if operation.is_change_set() {
+            let content = done!(self.serve_changes(operation)?);
+            let answer = |to| Answer { awaits_interest: true, ..Answer::plain(to, content.to_string()) };
+            self.output.answers.extend(operation.reply.clone().map(answer));
+            return Ok(Progress::Done(()));
+        }
         done!(self.expire_before_request(request)?);
         if let Some(request) = request.strip_prefix("DIRECT.GET.") {
             return self.get_directly(request, operation);

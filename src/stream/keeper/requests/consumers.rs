@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::advisory::Action;
 use super::answers::{Page, merged};
+use super::draft::Draft;
 use super::patch::{patch_in, patched};
 use crate::clock::{self, text_of};
 use crate::config::{
@@ -21,7 +22,7 @@ use crate::keeper::bounds::budget::{Amount, Work};
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::reading::search::Search;
-use crate::keeper::state::catalog::config_bytes;
+use crate::keeper::state::catalog::{Stream, config_bytes};
 use crate::keeper::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::rows::{ConsumerRow, Entry, Pending};
@@ -42,6 +43,19 @@ struct Options {
     pause_until: Option<String>,
     seq: u64,
     group: String,
+}
+
+/// Consumer that a request asks for.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    pub(super) config: ConsumerConfig,
+    pub(super) filters: Vec<RawFilter>,
+    /// Consumer that has this name already.
+    pub(super) old: Option<ConsumerId>,
+    /// False if that consumer has this configuration.
+    pub(super) is_changed: bool,
+    /// Names of the settings that do not apply as given.
+    ignored: Vec<String>,
 }
 
 /// Point in the deliveries of a consumer, as clients read it.
@@ -93,47 +107,81 @@ impl Keeper {
         rest: &[&str],
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
+        let (id, ignored) = done!(self.put_wanted_consumer(&Draft::default(), name, rest, operation)?);
+        done!(self.await_chosen(id)?);
+        Ok(Progress::Done(name_ignored(self.consumer_info(id)?, ignored)))
+    }
+
+    /// Carries out such a request. Returns the consumer, and the names of the settings that do not apply as given.
+    pub(super) fn put_wanted_consumer(
+        &mut self,
+        draft: &Draft,
+        stream: &str,
+        rest: &[&str],
+        operation: &Operation,
+    ) -> Result<Progress<(ConsumerId, Vec<String>)>, StepError> {
+        let Wanted { config, filters, old, is_changed, ignored } =
+            self.read_wanted_consumer(draft, stream, rest, operation)?;
+        let id = match old {
+            Some(id) if is_changed => {
+                done!(self.update_consumer(draft, id, config, filters)?);
+                id
+            }
+            Some(id) => id,
+            None => done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?),
+        };
+        self.adopt_letters(id, &*operation.rights, is_changed)?;
+        Ok(Progress::Done((id, ignored)))
+    }
+
+    /// Reads such a request, and checks it against its stream and the rights of its sender.
+    pub(super) fn read_wanted_consumer(
+        &mut self,
+        draft: &Draft,
+        name: &str,
+        rest: &[&str],
+        operation: &Operation,
+    ) -> Result<Wanted, ApiError> {
         let request = self.read_creation(name, rest, operation)?;
-        let stream = self.catalog.stream_id(name)?;
+        let stream = draft.open_stream(&self.catalog, name)?;
         if request.stream_name != name && !request.stream_name.is_empty() {
-            return Err(ApiError::stream_name_differs().into());
+            return Err(ApiError::stream_name_differs());
         }
         if request.pedantic {
-            ConsumerConfig::read(&request.config)?.check_pedantic(&self.catalog.stream(stream)?.row.config)?;
+            ConsumerConfig::read(&request.config)?.check_pedantic(&stream.row.config)?;
         }
         let mut config = self.read_consumer_config(stream, &request.config, rest)?;
         let filters = config.filters()?;
-        self.check_reach(stream, &config, &filters, operation)?;
+        let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
+        if let Ok(id) = self.catalog.stream_id(name) {
+            self.check_bucket_name(id, &filters)?;
+        }
+        let kept = old.filter(|_| draft.keeps_filters).map_or(&[][..], |old| &old.filters);
+        self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
+        check_reach(stream, &config, &filters, kept, operation)?;
 
         let mut replaced = config.replaced(&request.config);
-        let (id, is_changed) = match self.catalog.consumer_id(name, &config.name) {
-            Ok(id) => {
-                self.check_not_of_copy(id)?;
-                let old = &self.catalog.consumer(id)?.row.config;
-                // A worker that creates its consumer at every start must not end a pause.
-                if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
-                    replaced.push("pause_until");
-                }
-                config.pause_until.clone_from(&old.pause_until);
-                let is_changed = *old != config;
-                if is_changed {
-                    if request.action == "create" {
-                        return Err(ApiError::consumer_exists().into());
-                    }
-                    // The sender may read the new filters. It must not take the consumer away from readers of others.
-                    self.check_reader(id, operation)?;
-                    done!(self.update_consumer(id, config, filters)?);
-                }
-                (id, is_changed)
+        if let Some(Consumer { id, row: ConsumerRow { config: old, .. }, .. }) = old {
+            self.check_not_of_copy(*id)?;
+            // A worker that creates its consumer at every start must not end a pause.
+            if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
+                replaced.push("pause_until");
             }
-            Err(_) if request.action == "update" => return Err(ApiError::consumer_missing().into()),
-            Err(_) => (done!(self.add_consumer(stream, config, filters, None)?), true),
-        };
-        self.adopt_letters(id, &*operation.rights, is_changed)?;
-        done!(self.await_chosen(id)?);
-        let info = name_ignored(self.consumer_info(id)?, replaced);
-        let info = name_ignored(info, unknown_settings::<ConsumerConfig>(&request.config));
-        Ok(Progress::Done(name_ignored(info, unknown_metadata(&request.config, &ConsumerConfig::METADATA))))
+            config.pause_until.clone_from(&old.pause_until);
+        }
+        let is_changed = old.is_none_or(|old| old.row.config != config);
+        let old = old.map(|old| old.id);
+        match old {
+            Some(_) if is_changed && request.action == "create" => return Err(ApiError::consumer_exists()),
+            // The sender may read the new filters. It must not take the consumer away from readers of others.
+            Some(id) if is_changed => self.check_reader(id, operation)?,
+            None if request.action == "update" => return Err(ApiError::consumer_missing()),
+            Some(_) | None => {}
+        }
+        let mut ignored: Vec<_> = replaced.into_iter().map(str::to_owned).collect();
+        ignored.extend(unknown_settings::<ConsumerConfig>(&request.config));
+        ignored.extend(unknown_metadata(&request.config, &ConsumerConfig::METADATA));
+        Ok(Wanted { config, filters, old, is_changed, ignored })
     }
 
     /// Reads the request to create or update a consumer. A patch is merged with the consumer's configuration.
@@ -161,7 +209,7 @@ impl Keeper {
     /// Returns the complete configuration in a request. It must agree with the names in `rest`.
     pub(in crate::keeper) fn read_consumer_config(
         &self,
-        stream: StreamId,
+        stream: &Stream,
         settings: &Map<String, Value>,
         rest: &[&str],
     ) -> Result<ConsumerConfig, ApiError> {
@@ -169,7 +217,6 @@ impl Keeper {
         // The numbers of consumers without rows repeat after a restart, but not at the same time.
         let seed = format!(" {} {} {}", self.catalog.tenant.number, self.catalog.transient_number, self.clock.ns);
         let invented = format!("{:016x}", self.catalog.hash(seed).high);
-        let stream = self.catalog.stream(stream)?;
         let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));
         if rest.first().is_some_and(|name| *name != config.given_name()) {
             return Err(ApiError::consumer_name_differs());
@@ -192,21 +239,7 @@ impl Keeper {
         self.check_bucket_name(stream, filters)?;
         let stream = self.catalog.stream(stream)?;
         self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
-        if !filters.iter().all(|filter| stream.filters.iter().any(|subject| subject.overlaps(filter))) {
-            return Err(ApiError::filter_outside());
-        }
-        check_filters_in(stream, &*operation.rights, if filters.is_empty() { &stream.filters } else { filters })?;
-
-        // The gate checks each dead letter again, but only here can the agent be told.
-        if let Some(subject) = config.dead_letter().and_then(literal)
-            && !operation.rights.may_write(subject)
-        {
-            return Err(ApiError::not_permitted());
-        }
-        if literal(&config.deliver_subject).is_some_and(|subject| !operation.rights.may_deliver_to(subject)) {
-            return Err(ApiError::not_permitted());
-        }
-        Ok(())
+        check_reach(stream, config, filters, &[], operation)
     }
 
     /// Checks the filters of a consumer against those of the stream's other consumers. `own` is `None` for a new consumer.
@@ -216,11 +249,25 @@ impl Keeper {
         own: Option<ConsumerId>,
         filters: &[RawFilter],
     ) -> Result<Progress, StepError> {
-        let others = || self.catalog.consumers_of(stream).filter(|other| Some(other.id) != own);
+        let stream = self.catalog.stream(stream)?.row.config.name.clone();
+        let own = own.map(|id| self.catalog.consumer(id)).transpose()?.map(|own| own.row.config.name.clone());
+        self.check_drafted_siblings(&Draft::default(), &stream, own.as_deref(), own.is_none(), filters)
+    }
+
+    /// Same as [`Self::check_siblings`] for the consumer `name`, beside the consumers of a draft.
+    fn check_drafted_siblings(
+        &mut self,
+        draft: &Draft,
+        stream: &str,
+        name: Option<&str>,
+        is_new: bool,
+        filters: &[RawFilter],
+    ) -> Result<Progress, StepError> {
+        let others = draft.siblings(&self.catalog, stream, name);
         // A consumer without filters counts as one filter.
-        let count: usize = others().map(|other| other.filters.len().max(1)).sum();
-        let config = &self.catalog.stream(stream)?.row.config;
-        let is_crowded = own.is_none() && limit(config.max_consumers).is_some_and(|max| others().count() as u64 >= max);
+        let count: usize = others.iter().map(|other| other.len().max(1)).sum();
+        let config = &draft.stream(&self.catalog, stream)?.row.config;
+        let is_crowded = is_new && limit(config.max_consumers).is_some_and(|max| others.len() as u64 >= max);
         self.cache.visit(count);
         if is_crowded || count + filters.len().max(1) > CONSUMER_FILTERS_MAX {
             return Err(ApiError::too_many_consumers().into());
@@ -233,7 +280,7 @@ impl Keeper {
         if filters.is_empty() {
             return Err(ApiError::queue_not_unique().into());
         }
-        let taken: Vec<_> = others().flat_map(|other| other.filters.iter()).collect();
+        let taken: Vec<_> = others.into_iter().flatten().collect();
         let has_unfiltered = taken.len() < count;
         let job = self.job.get_or_insert_default();
         // Another consumer may have got filters while this request was aside. Then the comparison begins again.
@@ -247,6 +294,25 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
+    /// Checks that the tenant may have one more consumer, besides `added` ones that it does not have yet.
+    pub(super) fn check_consumer_count(&self, added: usize) -> Result<(), ApiError> {
+        let has_room = self.catalog.consumers.len() + added < self.quota.consumers as usize;
+        if has_room { Ok(()) } else { Err(ApiError::too_many_consumers()) }
+    }
+
+    /// Checks a new consumer against the others, and against the tenant's memory.
+    pub(super) fn check_new_consumer(
+        &mut self,
+        draft: &Draft,
+        stream: &str,
+        config: &ConsumerConfig,
+        filters: &[RawFilter],
+    ) -> Result<Progress, StepError> {
+        done!(self.check_drafted_siblings(draft, stream, Some(&config.name), true, filters)?);
+        self.check_config(config, 0)?;
+        Ok(Progress::Done(self.check_deliver_subject(config)?))
+    }
+
     /// Adds a consumer. It begins at the sequence `start`, or else where its deliver policy says.
     pub(in crate::keeper) fn add_consumer(
         &mut self,
@@ -255,12 +321,9 @@ impl Keeper {
         filters: Vec<RawFilter>,
         start: Option<u64>,
     ) -> Result<Progress<ConsumerId>, StepError> {
-        if self.catalog.consumers.len() >= self.quota.consumers as usize {
-            return Err(ApiError::too_many_consumers().into());
-        }
-        done!(self.check_siblings(stream, None, &filters)?);
-        self.check_config(&config, 0)?;
-        self.check_deliver_subject(&config)?;
+        self.check_consumer_count(0)?;
+        let stream_name = self.catalog.stream(stream)?.row.config.name.clone();
+        done!(self.check_new_consumer(&Draft::default(), &stream_name, &config, &filters)?);
 
         // Each step repeats the checks above, so other operations may run between the steps of the searches.
         let job = self.job();
@@ -301,25 +364,40 @@ impl Keeper {
         Ok(Progress::Done(id))
     }
 
+    /// Checks that a consumer may get another configuration. Returns the jobs that it has passed, see [`Self::passed_jobs`].
+    pub(super) fn check_consumer_update(
+        &mut self,
+        draft: &Draft,
+        id: ConsumerId,
+        config: &ConsumerConfig,
+        filters: &[RawFilter],
+    ) -> Result<Progress<Vec<Entry>>, StepError> {
+        let old = self.catalog.consumer(id)?;
+        if let Some(reason) = fixed_setting(old, config) {
+            return Err(ApiError::fixed_setting(reason).into());
+        }
+        self.check_config(config, config_bytes(&old.row.config))?;
+        self.check_redirection(id, config)?;
+        if *old.filters == *filters {
+            return Ok(Progress::Done(Vec::new()));
+        }
+        let stream = self.catalog.stream(id.stream)?.row.config.name.clone();
+        done!(self.check_drafted_siblings(draft, &stream, Some(&config.name), false, filters)?);
+        self.passed_jobs(id, filters)
+    }
+
     fn update_consumer(
         &mut self,
+        draft: &Draft,
         id: ConsumerId,
         config: ConsumerConfig,
         filters: Vec<RawFilter>,
     ) -> Result<Progress, StepError> {
+        let mut passed = done!(self.check_consumer_update(draft, id, &config, &filters)?);
         let old = self.catalog.consumer(id)?;
-        if let Some(reason) = fixed_setting(old, &config) {
-            return Err(ApiError::fixed_setting(reason).into());
-        }
-        self.check_config(&config, config_bytes(&old.row.config))?;
-        self.check_redirection(id, &config)?;
-
         let mut position = old.position;
         let mut pending = old.backlog();
-        let mut passed = Vec::new();
         if *old.filters != *filters {
-            done!(self.check_siblings(id.stream, Some(id), &filters)?);
-            passed = done!(self.passed_jobs(id, &filters)?);
             // Without open messages, going back delivers nothing twice: a work queue has deleted the finished jobs.
             if let Some(first) = passed.first()
                 && self.catalog.consumer(id)?.is_idle()
@@ -531,6 +609,32 @@ impl Keeper {
         let ignored = config.ignored().filter(|name| !(self.quota.is_replicated && *name == "num_replicas"));
         Ok(name_ignored(merged(always, more), ignored))
     }
+}
+
+/// Checks the subjects that a consumer reads and writes. Its `kept` filters need match no subject of the stream.
+pub(super) fn check_reach(
+    stream: &Stream,
+    config: &ConsumerConfig,
+    filters: &[RawFilter],
+    kept: &[RawFilter],
+    operation: &Operation,
+) -> Result<(), ApiError> {
+    let is_inside = |filter| kept.contains(filter) || stream.filters.iter().any(|subject| subject.overlaps(filter));
+    if !filters.iter().all(is_inside) {
+        return Err(ApiError::filter_outside());
+    }
+    check_filters_in(stream, &*operation.rights, if filters.is_empty() { &stream.filters } else { filters })?;
+
+    // The gate checks each dead letter again, but only here can the agent be told.
+    if let Some(subject) = config.dead_letter().and_then(literal)
+        && !operation.rights.may_write(subject)
+    {
+        return Err(ApiError::not_permitted());
+    }
+    if literal(&config.deliver_subject).is_some_and(|subject| !operation.rights.may_deliver_to(subject)) {
+        return Err(ApiError::not_permitted());
+    }
+    Ok(())
 }
 
 /// Returns the reason why a consumer cannot get a new configuration, if there is one.

@@ -25,6 +25,7 @@ use serde_json::{Map, Value, json};
 pub(in crate::keeper) use self::batches::Unpacking;
 use super::advisory::Action;
 use super::answers::merged;
+use super::draft::Draft;
 use super::streams::read_config;
 use crate::clock;
 use crate::config::{Retention, StreamConfig, limit, read_json};
@@ -65,7 +66,7 @@ impl Keeper {
         let request = || read_json::<Request>(&operation.payload);
         let closed = self.catalog.closed_id(name);
         let stream = match action {
-            "CHECK" => return self.check_migration(name, &request()?),
+            "CHECK" => return self.check_migration(name, &request()?, operation),
             "BEGIN" => done!(self.begin_migration(name, &request()?, operation)?),
             "HOLD" => return Ok(Progress::Done(self.hold_payload(closed?, operation)?)),
             "STORE" => return self.unpack(closed?, operation),
@@ -104,11 +105,9 @@ impl Keeper {
             return Ok(Progress::Done(stream));
         }
         let (config, filters) = read_migrated(name, &request.config)?;
-        done!(self.check_claim(name, config.subjects_in(&filters), &*operation.rights)?);
-        check_filters(&*operation.rights, &filters)?;
-        let mapped_by = mapping_agent(&config, &filters, None, &*operation.rights)?;
+        let mapped_by = done!(self.check_migrator(&config, &filters, operation)?);
         let Some(stream) = known else {
-            done!(self.check_new_stream(&config, &filters, &*operation.rights)?);
+            done!(self.check_new_stream(&Draft::default(), &config, &filters, &*operation.rights)?);
             let migration = Migration { origin: request.origin.clone(), opened_at: None, served_ns: 0 };
             let row =
                 StreamRow { migration: Some(Box::new(migration)), mapped_by, ..StreamRow::new(config, self.clock.ns) };
@@ -123,6 +122,18 @@ impl Keeper {
         }
         self.reconfigure_closed(stream, config, filters, mapped_by)?;
         Ok(Progress::Done(stream))
+    }
+
+    /// Checks that the sender may give a stream these subjects and mappings. Returns the agent of the mappings.
+    fn check_migrator(
+        &mut self,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+        operation: &Operation,
+    ) -> Result<Progress<Option<Box<str>>>, StepError> {
+        done!(self.check_claim(&config.name, config.subjects_in(filters), &*operation.rights)?);
+        check_filters(&*operation.rights, filters)?;
+        Ok(Progress::Done(mapping_agent(config, filters, None, &*operation.rights)?))
     }
 
     /// Follows an update on the other server.
@@ -156,7 +167,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         let settings = request.consumer.as_ref().ok_or_else(ApiError::bad_request)?;
-        let config = self.read_consumer_config(stream, settings, &[])?;
+        let config = self.read_consumer_config(self.catalog.stream(stream)?, settings, &[])?;
         if self.catalog.consumers_of(stream).any(|other| other.row.config.name == config.name) {
             return Err(ApiError::consumer_exists().into());
         }
@@ -183,7 +194,7 @@ impl Keeper {
         }
         let last_ns = time_of(request.last_time.as_deref())?.unwrap_or(state.last_ns);
         // A closed stream reserves no subjects.
-        done!(self.check_subjects(Some(id), &config, &filters)?);
+        done!(self.check_subjects(&Draft::default(), Some(id), &config, &filters)?);
 
         self.skip_to(id, request.last_seq, last_ns)?;
         let mut stream = self.catalog.remove_stream(id)?;

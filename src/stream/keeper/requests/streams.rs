@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::advisory::Action;
 use super::answers::{Page, merged};
 use super::api::Query;
+use super::draft::Draft;
 use super::patch::{patch_in, patched_stream};
 use crate::clock::text_of;
 use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_metadata, unknown_settings};
@@ -41,53 +42,84 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         let (config, filters) = read_config(name, &operation.payload)?;
-        let stream_id = match self.catalog.stream_id(name) {
-            // Clients create their streams at every start.
-            Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == config => stream_id,
-            Ok(_) => return Err(ApiError::stream_exists().into()),
-            Err(error) if error.is(ErrorKind::StreamClosed) => return Err(error.into()),
-            Err(_) => {
-                done!(self.check_claim(name, config.subjects_in(&filters), &*operation.rights)?);
-                done!(self.add_stream(config, filters, &*operation.rights)?)
+        let stream_id = match self.created_before(&config)? {
+            Some(stream_id) => stream_id,
+            None => {
+                let rights = &*operation.rights;
+                let mapped_by = done!(self.check_stream_creation(&Draft::default(), &config, &filters, rights)?);
+                self.insert_stream(StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) }, filters, rights)?
             }
         };
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
     }
 
+    /// Returns the stream that has this configuration already, or `None` if its name is free. Clients create their streams at every start.
+    pub(super) fn created_before(&self, config: &StreamConfig) -> Result<Option<StreamId>, ApiError> {
+        match self.catalog.stream_id(&config.name) {
+            Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == *config => Ok(Some(stream_id)),
+            Ok(_) => Err(ApiError::stream_exists()),
+            Err(error) if error.is(ErrorKind::StreamClosed) => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Adds a stream of the store itself, whose subjects need no right.
     pub(in crate::keeper) fn add_stream(
         &mut self,
         config: StreamConfig,
         filters: Vec<RawFilter>,
         rights: &dyn Rights,
     ) -> Result<Progress<StreamId>, StepError> {
+        done!(self.check_new_stream(&Draft::default(), &config, &filters, rights)?);
+        Ok(Progress::Done(self.insert_stream(StreamRow::new(config, self.clock.ns), filters, rights)?))
+    }
+
+    /// Checks a client's new stream. Returns the agent of its mappings.
+    pub(super) fn check_stream_creation(
+        &mut self,
+        draft: &Draft,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<Progress<Option<Box<str>>>, StepError> {
+        done!(self.check_claim(&config.name, config.subjects_in(filters), rights)?);
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed").into());
         }
-        done!(self.check_new_stream(&config, &filters, rights)?);
-        let mapped_by = mapping_agent(&config, &filters, None, rights)?;
-        let stream_id =
-            self.put_new_stream(StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) }, filters)?;
+        done!(self.check_new_stream(draft, config, filters, rights)?);
+        Ok(Progress::Done(mapping_agent(config, filters, None, rights)?))
+    }
+
+    /// Adds a stream that has passed its checks.
+    pub(super) fn insert_stream(
+        &mut self,
+        row: StreamRow,
+        filters: Vec<RawFilter>,
+        rights: &dyn Rights,
+    ) -> Result<StreamId, ApiError> {
+        let stream_id = self.put_new_stream(row, filters)?;
         self.plan_sources(stream_id, Some(rights))?;
         self.define(stream_id, None, rights)?;
         self.advise_stream(stream_id, Action::Created)?;
-        Ok(Progress::Done(stream_id))
+        Ok(stream_id)
     }
 
     pub(in crate::keeper) fn check_new_stream(
         &mut self,
+        draft: &Draft,
         config: &StreamConfig,
         filters: &[RawFilter],
         rights: &dyn Rights,
     ) -> Result<Progress, StepError> {
-        if self.catalog.stream_count() >= self.quota.streams as usize {
+        if self.catalog.stream_count() + draft.added_streams >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams().into());
         }
         self.check_mark(config, None)?;
         self.check_replicas(config, 1)?;
         self.check_max_bytes(config, None)?;
-        done!(self.check_subjects(None, config, filters)?);
+        done!(self.check_subjects(draft, None, config, filters)?);
         self.check_config(config, 0)?;
-        self.check_origins(config, None, rights)?;
+        self.check_origins(draft, config, None, rights)?;
         check_direct_mirror(config, rights)?;
         Ok(Progress::Done(()))
     }
@@ -147,9 +179,7 @@ impl Keeper {
         let stream_id = self.catalog.stream_id(name)?;
         // Another update may follow while this one waits aside, and must not be undone.
         let is_applied = self.job().may_step_aside;
-        let old = self.catalog.stream(stream_id)?;
-        let was = &old.row.config;
-        if is_applied || *was == config {
+        if is_applied || self.catalog.stream(stream_id)?.row.config == config {
             if !is_applied {
                 self.plan_sources(stream_id, Some(&*operation.rights))?;
                 self.adopt_refused(stream_id, &*operation.rights)?;
@@ -162,51 +192,81 @@ impl Keeper {
             return Ok(Progress::Done(self.configured(stream_id, operation)?));
         }
 
-        was.check_update(&config)?;
-        self.check_mark(&config, Some(stream_id))?;
+        let rights = &*operation.rights;
+        let mapped_by = done!(self.check_stream_update(&Draft::default(), stream_id, &config, &filters, rights)?);
+        self.replace_stream(
+            stream_id,
+            StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) },
+            filters,
+            rights,
+        )?;
+        // The next steps find the new configuration, apply its limits, and answer.
+        Ok(Progress::More)
+    }
+
+    /// Checks that a stream may get another configuration. Returns the agent of its mappings.
+    pub(super) fn check_stream_update(
+        &mut self,
+        draft: &Draft,
+        stream_id: StreamId,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+        rights: &dyn Rights,
+    ) -> Result<Progress<Option<Box<str>>>, StepError> {
+        let old = self.catalog.stream(stream_id)?;
+        let was = &old.row.config;
+        was.check_update(config)?;
+        self.check_mark(config, Some(stream_id))?;
         if !was.mirror_direct {
-            check_direct_mirror(&config, &*operation.rights)?;
+            check_direct_mirror(config, rights)?;
         }
-        self.check_replicas(&config, was.replicas())?;
-        self.check_max_bytes(&config, limit(was.max_bytes))?;
+        self.check_replicas(config, was.replicas())?;
+        self.check_max_bytes(config, limit(was.max_bytes))?;
         if was.consumer_limits() != config.consumer_limits() {
             for consumer in self.catalog.consumers_of(stream_id) {
                 self.cache.visit(1);
-                consumer.row.config.check_limits(&config).map_err(|error| {
+                consumer.row.config.check_limits(config).map_err(|error| {
                     ApiError::stream_config(format!("consumer '{}': {}", consumer.row.config.name, error.description))
                 })?;
             }
         }
-        self.check_config(&config, config_bytes(was))?;
-        // These two rules can delete any message, not only the oldest ones.
-        let must_check = was.retention != config.retention || was.max_msgs_per_subject != config.max_msgs_per_subject;
+        self.check_config(config, config_bytes(was))?;
         if *old.filters != *filters || was.subjects != config.subjects {
             // The subjects decide which agents may manage the stream's consumers.
-            check_filters(&*operation.rights, &old.filters)?;
-            check_filters(&*operation.rights, &filters)?;
+            check_filters(rights, &old.filters)?;
+            check_filters(rights, filters)?;
             let is_new = |subject: &&RawFilter| !old.subjects().iter().any(|known| known.covers(subject));
-            let added: Vec<_> = config.subjects_in(&filters).iter().filter(is_new).cloned().collect();
-            done!(self.check_claim(name, &added, &*operation.rights)?);
-            done!(self.check_subjects(Some(stream_id), &config, &filters)?);
+            let added: Vec<_> = config.subjects_in(filters).iter().filter(is_new).cloned().collect();
+            done!(self.check_claim(&config.name, &added, rights)?);
+            done!(self.check_subjects(draft, Some(stream_id), config, filters)?);
         }
-        self.check_origins(&config, Some(stream_id), &*operation.rights)?;
-        let mapped_by =
-            mapping_agent(&config, &filters, Some(&self.catalog.stream(stream_id)?.row), &*operation.rights)?;
+        self.check_origins(draft, config, Some(stream_id), rights)?;
+        Ok(Progress::Done(mapping_agent(config, filters, Some(&self.catalog.stream(stream_id)?.row), rights)?))
+    }
 
+    /// Gives a stream the configuration and the agent of mappings in `new`, which have passed their checks.
+    pub(super) fn replace_stream(
+        &mut self,
+        stream_id: StreamId,
+        new: StreamRow,
+        filters: Vec<RawFilter>,
+        rights: &dyn Rights,
+    ) -> Result<(), ApiError> {
         let mut stream = self.catalog.remove_stream(stream_id)?;
-        let was = std::mem::replace(&mut stream.row.config, config);
-        stream.row.mapped_by = mapped_by;
+        let was = std::mem::replace(&mut stream.row.config, new.config);
+        stream.row.mapped_by = new.mapped_by;
         stream.filters = filters.into();
+        let config = &stream.row.config;
+        // These two rules can delete any message, not only the oldest ones.
+        let must_check = was.retention != config.retention || was.max_msgs_per_subject != config.max_msgs_per_subject;
         let first = stream.state.first;
         self.put_stream(stream_id, stream);
-        self.plan_sources(stream_id, Some(&*operation.rights))?;
-        self.define(stream_id, Some(&was), &*operation.rights)?;
+        self.plan_sources(stream_id, Some(rights))?;
+        self.define(stream_id, Some(&was), rights)?;
         if must_check {
             self.check_from(stream_id, first)?;
         }
-        self.advise_stream(stream_id, Action::Updated)?;
-        // The next steps find the new configuration, apply its limits, and answer.
-        Ok(Progress::More)
+        self.advise_stream(stream_id, Action::Updated)
     }
 
     /// Lets an update without changes take over the mappings of an agent that has lost its rights.
@@ -232,13 +292,15 @@ impl Keeper {
     /// Checks that the subjects of a stream overlap those of no other stream. `own` is `None` for a new stream.
     pub(in crate::keeper) fn check_subjects(
         &mut self,
+        draft: &Draft,
         own: Option<StreamId>,
         config: &StreamConfig,
         filters: &[RawFilter],
     ) -> Result<Progress, StepError> {
         let filters = config.subjects_in(filters);
         let others = self.catalog.filters.iter().filter(|stored| Some(stored.stream) != own);
-        let others: Vec<_> = others.map(|stored| &stored.filter).collect();
+        let others = others.filter(|stored| !draft.replaced.contains(&stored.stream)).map(|stored| &stored.filter);
+        let others: Vec<_> = others.chain(draft.subjects_beside(&config.name)).collect();
         // Each step has parsed the configuration again, and has compared its subjects with each other.
         self.cache.visit(filters.len() * filters.len());
         let max = (self.quota.streams as usize * FILTERS_PER_STREAM).max(CONFIG_FILTERS_MAX);

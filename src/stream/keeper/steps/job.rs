@@ -13,6 +13,7 @@ use crate::keeper::reading::count::Count;
 use crate::keeper::reading::latest::Latest;
 use crate::keeper::reading::overdue::Expiry;
 use crate::keeper::reading::search::{STEP_COMPARISONS, Search};
+use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::requests::migration::Unpacking;
 use crate::keeper::retained::Collected;
 use crate::keeper::sessions::Ending;
@@ -55,6 +56,7 @@ pub(in crate::keeper) struct Job {
     pub(in crate::keeper) retained: Option<Collected>,
     pub(in crate::keeper) unpacking: Option<Box<Unpacking>>,
     pub(in crate::keeper) commit: Option<Box<Commit>>,
+    pub(in crate::keeper) changes: Option<Box<ChangeSet>>,
     pub(in crate::keeper) expiry: Expiry,
     /// Stream of a publish.
     pub(in crate::keeper) publishes_to: Option<StreamId>,
@@ -74,6 +76,12 @@ pub(in crate::keeper) struct Scope {
 impl Job {
     pub(in crate::keeper) fn publishing_to(stream: StreamId) -> Self {
         Self { publishes_to: Some(stream), ..Self::default() }
+    }
+
+    /// Forgets the progress of one request in a set of changes. The facts about the whole operation stay.
+    pub(in crate::keeper) fn begin_next_request(&mut self) {
+        let claim = std::mem::take(&mut self.claim);
+        *self = Self { claim, cost: self.cost, may_step_aside: self.may_step_aside, ..Self::default() };
     }
 
     /// Returns true if the operation relies on the result of a search, which other operations could outdate.

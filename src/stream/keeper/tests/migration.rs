@@ -127,3 +127,14 @@ fn only_an_administrator_chooses_sequences_and_only_while_the_stream_is_closed()
     assert_eq!(store(&mut home, &batch(0, &[7]))["error"]["err_code"], 10058);
     assert_eq!(home.count("S"), 0);
 }
+
+#[test]
+fn the_check_finds_what_the_beginning_refuses() {
+    let mut home = begun();
+    for mut config in [json!({ "subjects": ["$MQTT.>"] }), json!({ "metadata": { "glocal.at_sites": "true" } })] {
+        config["name"] = "N".into();
+        let request = json!({ "origin": "y", "config": config });
+        let refusal = home.ask("MIGRATE.BEGIN.N", &request)["error"]["description"].take();
+        assert_eq!(home.ask("MIGRATE.CHECK.N", &request)["refused"], json!([refusal]));
+    }
+}

@@ -149,6 +149,7 @@ pub(super) const CELLS: &[Cell] = &[
 ];
 
 const INERT: &[&str] = &[
+    "Glocal-Changes: make",
     "Glocal-Class: ctrl",
     "Glocal-Header: Nats-Rollup: all",
     "Glocal-Headers-Dropped: true",

@@ -1,6 +1,8 @@
 //! Sends the definitions of the home's marked streams to the sites: after a change, on a new route, and when a site has lost its stream.
 //! A definition that a site has taken causes no further message.
 
+use std::collections::BTreeMap;
+
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, METERED_REFUSAL_MS_MAX};
 use glocal_core::name::SiteName;
@@ -56,6 +58,17 @@ pub(super) struct Offer {
     pub(super) fault: Option<(DefinitionState, String)>,
     /// Lowest time of a definition that this site takes. It is kept for each site, so a stolen one affects no other.
     floor_ns: u64,
+    yielding: Yielding,
+}
+
+/// Progress of a stream that gives up its moving subjects first, see [`super::moves`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Yielding {
+    #[default]
+    Unneeded,
+    Offered,
+    /// A stream yields once for each change, so a lasting conflict causes no further messages.
+    Over,
 }
 
 impl Keeper {
@@ -107,6 +120,7 @@ impl Keeper {
             defined.confirmed.clear();
         }
         self.cache.touch(id.key(Kind::Stream, 0, 0));
+        self.note_move(id, old)?;
         if is_news || is_repeated {
             self.definitions.stated.insert(id);
             self.plan_offers(id);
@@ -165,6 +179,19 @@ impl Keeper {
         }
     }
 
+    /// Returns the definition of a stream for a site, without companions.
+    fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
+        let row = &self.catalog.stream(id).ok()?.row;
+        let defined = row.defined.as_ref()?;
+        let definition = Definition {
+            changed_ns: defined.changed_ns.max(self.definitions.offers.get(&id)?.get(site)?.floor_ns),
+            author: defined.author.clone(),
+            settings: row.config.settings_for_sites(),
+            companions: BTreeMap::new(),
+        };
+        Some((row.config.name.clone(), definition))
+    }
+
     fn offer_mut(&mut self, id: StreamId, site: &SiteName) -> Option<&mut Offer> {
         self.definitions.offers.get_mut(&id)?.get_mut(site)
     }
@@ -205,17 +232,17 @@ impl Keeper {
     /// Sends the request after the next commit. Returns the pause before its repetition, in milliseconds.
     fn send_offer(&mut self, id: StreamId, site: &SiteName) -> Option<u64> {
         let longest_ms = if self.is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
-        let row = &self.catalog.stream(id).ok()?.row;
-        let defined = row.defined.as_ref()?;
+        let (stream, mut definition) = self.definition_for(id, site)?;
+        if self.offer_mut(id, site)?.yielding == Yielding::Offered {
+            definition = self.yielding(id, definition)?;
+        } else {
+            let companions = self.companions(id, site);
+            definition.companions.extend(companions.into_iter().filter_map(|other| self.definition_for(other, site)));
+        }
         let offer = self.definitions.offers.get_mut(&id)?.get_mut(site)?;
-        let definition = Definition {
-            changed_ns: defined.changed_ns.max(offer.floor_ns),
-            author: defined.author.clone(),
-            settings: row.config.settings_for_sites(),
-        };
         let payload = definition.encode();
         self.cache.cost += 8 * payload.len() as u64;
-        let target = Target::Store { site: Some(site.clone()), stream: row.config.name.clone() };
+        let target = Target::Store { site: Some(site.clone()), stream };
         // No copy has the number 0.
         let reply = format!("{}-0-{}", id.0, offer.number);
         self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
@@ -225,8 +252,11 @@ impl Keeper {
 
     /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.
     pub(in crate::keeper) fn answer_offer(&mut self, id: StreamId, site: &SiteName, number: u64, payload: &[u8]) {
+        if self.offer_mut(id, site).is_none_or(|offer| offer.number != number) || self.follow_move(id, site, payload) {
+            return;
+        }
         let is_stated = self.definitions.stated.contains(&id);
-        let Some(offer) = self.offer_mut(id, site).filter(|offer| offer.number == number) else { return };
+        let Some(offer) = self.offer_mut(id, site) else { return };
         let fault = match (serde_json::from_slice(payload), refusal(payload)) {
             (Ok(Verdict::Taken), _) => None,
             (Ok(Verdict::HasLater(changed_ns)), _) if is_stated => {
@@ -257,10 +287,42 @@ impl Keeper {
         }
     }
 
+    /// Takes the answers that belong to a move. Returns true if the site gets another definition at once.
+    fn follow_move(&mut self, id: StreamId, site: &SiteName, payload: &[u8]) -> bool {
+        let companions = self.companions(id, site);
+        let Some(offer) = self.offer_mut(id, site) else { return false };
+        let error = refusal(payload);
+        let overlaps = error.as_ref().is_some_and(|error| error.is(ErrorKind::SubjectsOverlap));
+        let verdict = serde_json::from_slice::<Verdict>(payload).ok();
+        let before = offer.yielding;
+        offer.yielding = match before {
+            Yielding::Unneeded if overlaps && !companions.is_empty() => Yielding::Offered,
+            Yielding::Offered if verdict.is_some() || error.is_some() => Yielding::Over,
+            other => other,
+        };
+        let goes_on = offer.yielding != before;
+        if goes_on {
+            self.renew_offer(id, site);
+        }
+        // The stream may have given up a subject for which another one waits.
+        if verdict == Some(Verdict::Taken) {
+            let waits = |offer: &&mut Offer| matches!(offer.fault, Some((DefinitionState::Conflict, _)));
+            for other in companions {
+                if self.offer_mut(other, site).filter(waits).is_some() {
+                    self.renew_offer(other, site);
+                }
+            }
+        }
+        goes_on
+    }
+
     fn set_confirmed(&mut self, id: StreamId, site: &SiteName, is_confirmed: bool) {
         let Some(defined) = self.catalog.streams.get_mut(&id).and_then(|one| one.row.defined.as_mut()) else { return };
         let sites = &mut defined.confirmed;
         if if is_confirmed { sites.insert(site.to_string()) } else { sites.remove(site.as_str()) } {
+            if sites.len() >= self.sites.all.len() {
+                defined.steady_subjects = None;
+            }
             self.cache.touch(id.key(Kind::Stream, 0, 0));
         }
     }

@@ -10,9 +10,21 @@ use crate::keeper::gate::Claim;
 use crate::keeper::requests::patch::patched;
 use crate::keeper::requests::streams::read_config;
 use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, done};
-use crate::key::Kind;
 use crate::protocol::{Definition, Verdict};
-use crate::rows::Defined;
+
+/// Configuration that a definition asks of a site's stream.
+pub(super) struct Wanted {
+    body: Vec<u8>,
+    pub(super) exists: bool,
+    pub(super) is_same: bool,
+}
+
+impl Wanted {
+    /// Returns the request that the definition's author would send.
+    pub(super) fn request(self, rights: Arc<dyn Rights>, definition: &Operation) -> Operation {
+        Operation { payload: self.body.into(), headers: [].as_slice().into(), rights, ..definition.clone() }
+    }
+}
 
 impl Keeper {
     /// Handles a definition of the stream `name`.
@@ -30,7 +42,8 @@ impl Keeper {
             return Err(ApiError::new(ErrorKind::Unavailable, reason).into());
         }
         let definition = Definition::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
-        let verdict = done!(self.take_definition(name, definition, operation)?);
+        done!(self.take_together(name, &definition, operation)?);
+        let verdict = done!(self.take_definition(name, &definition, operation)?);
         // The site's broker must know the new subjects before the home reports the site as current.
         let answer = |to| Answer { awaits_interest: true, ..Answer::plain(to, json!(verdict).to_string()) };
         self.output.answers.extend(operation.reply.clone().map(answer));
@@ -40,50 +53,65 @@ impl Keeper {
     fn take_definition(
         &mut self,
         name: &str,
-        definition: Definition,
+        definition: &Definition,
         operation: &Operation,
     ) -> Result<Progress<Verdict>, StepError> {
-        let old = self.catalog.stream_id(name).and_then(|id| self.catalog.stream(id)).ok().map(|stream| &stream.row);
-        if old.is_some_and(|old| !old.config.is_at_sites()) {
-            return Ok(Progress::Done(Verdict::HasOwn));
-        }
-        let body = body_of(name, old.map(|old| &old.config), &definition);
-        self.cache.cost += 8 * body.len() as u64;
-        let (config, _) = read_config(name, &body)?;
-        if !config.is_at_sites() {
-            return Err(ApiError::not_permitted().into());
-        }
-        let exists = old.is_some();
-        let is_same = old.is_some_and(|old| old.config == config);
-        let held_ns = old.and_then(|old| old.defined.as_ref()).map_or(0, |defined| defined.changed_ns);
-        if held_ns > definition.changed_ns && !is_same {
-            return Ok(Progress::Done(Verdict::HasLater(held_ns)));
-        }
-
+        let wanted = match self.read_definition(name, definition)? {
+            Ok(wanted) => wanted,
+            Err(verdict) => return Ok(Progress::Done(verdict)),
+        };
         let rights = match self.author_rights(name, &definition.author, operation) {
             Ok(rights) => Some(rights),
             // A stream that works needs no rights.
-            Err(_) if is_same => None,
+            Err(_) if wanted.is_same => None,
             Err(error) => return Err(error.into()),
         };
         if let Some(rights) = rights {
-            // The subjects are those of the author's own stream at the home.
-            self.job().claim = Claim::Decided(Ok(()));
-            let request =
-                Operation { payload: body.into(), headers: [].as_slice().into(), rights, ..operation.clone() };
+            self.grant_claim();
+            let exists = wanted.exists;
+            let request = wanted.request(rights, operation);
             done!(if exists { self.update_stream(name, &request)? } else { self.create_stream(name, &request)? });
         }
-        if definition.changed_ns > held_ns {
-            let id = self.catalog.stream_id(name)?;
-            let defined = Defined { changed_ns: definition.changed_ns, ..Defined::default() };
-            self.catalog.stream_mut(id)?.row.defined = Some(Box::new(defined));
-            self.cache.touch(id.key(Kind::Stream, 0, 0));
-        }
+        self.note_taken(name, definition.changed_ns)?;
         Ok(Progress::Done(Verdict::Taken))
     }
 
+    /// Spares the question to the home. The subjects of a definition are those of the author's own stream there.
+    pub(super) fn grant_claim(&mut self) {
+        self.job().claim = Claim::Decided(Ok(()));
+    }
+
+    /// Returns the configuration for a definition, or the verdict of a site that keeps its own.
+    pub(super) fn read_definition(
+        &mut self,
+        name: &str,
+        definition: &Definition,
+    ) -> Result<Result<Wanted, Verdict>, ApiError> {
+        let old = self.catalog.stream_id(name).and_then(|id| self.catalog.stream(id)).ok().map(|stream| &stream.row);
+        if old.is_some_and(|old| !old.config.is_at_sites()) {
+            return Ok(Err(Verdict::HasOwn));
+        }
+        let body = body_of(name, old.map(|old| &old.config), definition);
+        self.cache.cost += 8 * body.len() as u64;
+        let (config, _) = read_config(name, &body)?;
+        if !config.is_at_sites() {
+            return Err(ApiError::not_permitted());
+        }
+        let is_same = old.is_some_and(|old| old.config == config);
+        let held_ns = old.and_then(|old| old.defined.as_ref()).map_or(0, |defined| defined.changed_ns);
+        if held_ns > definition.changed_ns && !is_same {
+            return Ok(Err(Verdict::HasLater(held_ns)));
+        }
+        Ok(Ok(Wanted { body, exists: old.is_some(), is_same }))
+    }
+
     /// Returns the present rights of an author that may create or update the stream at this site.
-    fn author_rights(&self, name: &str, author: &str, operation: &Operation) -> Result<Arc<dyn Rights>, ApiError> {
+    pub(super) fn author_rights(
+        &self,
+        name: &str,
+        author: &str,
+        operation: &Operation,
+    ) -> Result<Arc<dyn Rights>, ApiError> {
         let creation = self.own_form(format!("$JS.API.STREAM.CREATE.{name}"));
         let update = self.own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
         let may_define = |rights: &Arc<dyn Rights>| {

@@ -13,6 +13,7 @@ use glocal_core::site::{ALL_SITES, site_form};
 use super::{Fault, Plan, SOURCE_BYTES, Source};
 use crate::config::{Origin, StreamConfig, Transform};
 use crate::keeper::gate::name_of;
+use crate::keeper::requests::draft::Draft;
 use crate::keeper::{CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
 use crate::protocol::{Mode, Start, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
@@ -46,6 +47,7 @@ impl Keeper {
     /// stream that the request updates.
     pub(in crate::keeper) fn check_origins(
         &mut self,
+        draft: &Draft,
         config: &StreamConfig,
         old: Option<StreamId>,
         rights: &dyn Rights,
@@ -73,12 +75,18 @@ impl Keeper {
             let reason = format!("a stream has at most {STREAM_SOURCES_MAX} origins, and each site of '*' is one");
             return Err(ApiError::stream_config(reason));
         }
-        if let Some(added @ 1..) = keys.len().checked_sub(before.len()) {
-            self.check_memory(added as u64 * SOURCE_BYTES)?;
+        if let added_bytes @ 1.. = self.added_source_bytes(config, old) {
+            self.check_memory(added_bytes)?;
         }
         self.cache.visit(8 * keys.len());
         self.check_repeats(config, old)?;
-        self.check_loop(config)
+        self.check_loop(draft, config)
+    }
+
+    /// Returns the memory that the copies of a configuration take in addition to those of the stream `old`, in bytes.
+    pub(in crate::keeper) fn added_source_bytes(&self, config: &StreamConfig, old: Option<StreamId>) -> u64 {
+        let wanted: usize = config.origins().map(|origin| self.keys_of(config, origin).len()).sum();
+        wanted.saturating_sub(old.map_or(0, |id| self.sources.of(id).count())) as u64 * SOURCE_BYTES
     }
 
     /// Refuses a new entry that would store messages a second time: beside another entry, or after one that it replaces.
@@ -154,7 +162,7 @@ impl Keeper {
 
     /// Refuses a stream that copies itself, or that would close a circle of unfiltered copies within this store. No store sees the
     /// configurations of another one, so other circles show in their messages, see `path`.
-    fn check_loop(&mut self, config: &StreamConfig) -> Result<(), ApiError> {
+    fn check_loop(&mut self, draft: &Draft, config: &StreamConfig) -> Result<(), ApiError> {
         let own = self.sites.own_name();
         let is_local = |origin: &&Origin| origin.store().is_none_or(|store| store == own);
         let is_whole = |origin: &&Origin| origin.rules().all(|(filter, _)| filter == ">");
@@ -171,8 +179,10 @@ impl Keeper {
                     let reason = format!("detected cycle: '{}' already copies '{}'", copy.name, config.name);
                     return Err(ApiError::new(ErrorKind::CopyLoop, reason));
                 }
-                if let Some(id) = self.catalog.stream_id(&origin.name).ok().filter(|id| seen.insert(*id)) {
-                    open.push(&self.catalog.stream(id)?.row.config);
+                if let Some(stream) =
+                    draft.open_stream(&self.catalog, &origin.name).ok().filter(|_| seen.insert(&origin.name))
+                {
+                    open.push(&stream.row.config);
                 }
             }
         }

@@ -6,7 +6,11 @@ use serde_json::{Map, Value, json};
 
 use super::{Request, read_migrated};
 use crate::config::{ConsumerConfig, StreamConfig, unknown_settings};
-use crate::keeper::{Keeper, Progress, StepError, done};
+use crate::keeper::requests::consumers::check_reach;
+use crate::keeper::requests::draft::Draft;
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{Keeper, Operation, Progress, StepError, done};
+use crate::rows::{StateRow, StreamRow};
 
 /// Findings about one configuration.
 #[derive(Debug, Default)]
@@ -24,7 +28,12 @@ impl Findings {
 }
 
 impl Keeper {
-    pub(super) fn check_migration(&mut self, name: &str, request: &Request) -> Result<Progress<Value>, StepError> {
+    pub(super) fn check_migration(
+        &mut self,
+        name: &str,
+        request: &Request,
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
         let mut findings = Findings::default();
         let mut settings = request.config.clone();
         // Reading ends at the first refusal, so these are taken out one by one.
@@ -34,8 +43,9 @@ impl Keeper {
         }
         let read = findings.note(read_migrated(name, &settings));
         if let Some(consumer) = &request.consumer {
-            let stream = read.map(|(config, _)| config).unwrap_or_default();
-            let Findings { refused, changed } = self.check_migrated_consumer(consumer, &stream);
+            let (config, filters) = read.unwrap_or_default();
+            let stream = Stream::new(StreamRow::new(config, 0), filters.into(), StateRow::default());
+            let Findings { refused, changed } = self.check_migrated_consumer(consumer, &stream, operation);
             return Ok(Progress::Done(json!({ "refused": refused, "changed": changed })));
         }
 
@@ -48,9 +58,14 @@ impl Keeper {
                 let remedy = "the operator can set stream_ignore_replicas at the store's broker, and restart it";
                 findings.refused.push(format!("{}: {remedy}", error.description));
             }
+            match self.check_migrator(&config, &filters, operation) {
+                Err(StepError::Refused(error)) => findings.refused.push(error.description),
+                result => drop(done!(result?)),
+            }
+            findings.note(self.check_mark(&config, None));
             findings.note(self.check_max_bytes(&config, None));
             findings.note(self.check_config(&config, 0));
-            match self.check_subjects(self.catalog.any_id(name), &config, &filters) {
+            match self.check_subjects(&Draft::default(), self.catalog.any_id(name), &config, &filters) {
                 Err(StepError::Refused(error)) => findings.refused.push(format!("in Glocal, {}", error.description)),
                 result => done!(result?),
             }
@@ -61,15 +76,21 @@ impl Keeper {
         Ok(Progress::Done(json!({ "refused": refused, "changed": changed, "migration": migration, "bytes": bytes })))
     }
 
-    fn check_migrated_consumer(&self, settings: &Map<String, Value>, stream: &StreamConfig) -> Findings {
+    fn check_migrated_consumer(
+        &self,
+        settings: &Map<String, Value>,
+        stream: &Stream,
+        operation: &Operation,
+    ) -> Findings {
         let mut findings = Findings::default();
-        let read = ConsumerConfig::read(settings).and_then(|config| config.complete(stream));
+        let read = ConsumerConfig::read(settings).and_then(|config| config.complete(&stream.row.config));
         let Some(config) = findings.note(read) else { return findings };
-        let subjects = stream.filters().unwrap_or_default();
         let filters = findings.note(config.filters()).unwrap_or_default();
-        if !subjects.is_empty() && !filters.iter().all(|filter| subjects.iter().any(|one| one.overlaps(filter))) {
-            findings.refused.push(ApiError::filter_outside().description);
+        // A stream without filters could not be read, and has a finding of its own.
+        if !stream.filters.is_empty() {
+            findings.note(check_reach(stream, &config, &filters, &[], operation));
         }
+        findings.note(self.check_config(&config, 0));
         let ignored = config.ignored().filter(|name| !(self.quota.is_replicated && *name == "num_replicas"));
         findings.changed.extend(ignored.chain(config.replaced(settings)).map(str::to_owned));
         findings.changed.extend(unknown_settings::<ConsumerConfig>(settings));

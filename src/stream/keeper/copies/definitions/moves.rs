@@ -1,0 +1,125 @@
+//! Moves subjects between the streams of a site, although each stream has a definition of its own.
+//!
+//! A stream is *moving* from a change of its subjects until all sites have confirmed it. Its definition carries those of the other moving
+//! streams that the site lacks, its *companions*. The site takes them as one set of changes, so a subject is never without a stream there.
+//!
+//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. The home then lets the
+//! stream *yield*: it sends only the subjects that the stream has had all the time. After that, the whole definitions fit in any order.
+//! Meanwhile the site passes the messages of the moved subjects to the home, which stores them.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{CONFIG_FILTERS_MAX, MOVING_STREAMS_MAX};
+use glocal_core::name::{RawFilter, SiteName};
+
+use crate::config::StreamConfig;
+use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
+use crate::keeper::{Keeper, Operation, Progress, StepError, StreamId, done};
+use crate::key::Kind;
+use crate::protocol::Definition;
+use crate::rows::Defined;
+
+impl Keeper {
+    /// At the home: notes that a marked stream has got other subjects. `old` is its configuration before.
+    pub(super) fn note_move(&mut self, id: StreamId, old: Option<&StreamConfig>) -> Result<(), ApiError> {
+        let stream = self.catalog.stream(id)?;
+        if self.sites.all.is_empty() || stream.row.config.is_bucket() {
+            return Ok(());
+        }
+        let steady = match old.filter(|old| old.is_at_sites()) {
+            Some(old) if old.subjects == stream.row.config.subjects => return Ok(()),
+            Some(old) => {
+                let before = self.defined(id).and_then(|defined| defined.steady_subjects.as_deref());
+                common_subjects(before.unwrap_or(&old.subjects), stream.subjects())
+            }
+            // A new stream can take only subjects that a moving one has given up.
+            None if self.catalog.marked.iter().any(|other| self.is_moving(*other)) => Vec::new(),
+            None => return Ok(()),
+        };
+        self.cache.visit(self.catalog.marked.len() + 2 * steady.len() * steady.len());
+        self.catalog.stream_mut(id)?.row.defined.get_or_insert_default().steady_subjects = Some(steady);
+        Ok(())
+    }
+
+    fn defined(&self, id: StreamId) -> Option<&Defined> {
+        self.catalog.stream(id).ok()?.row.defined.as_deref()
+    }
+
+    fn is_moving(&self, id: StreamId) -> bool {
+        self.defined(id).is_some_and(|defined| defined.steady_subjects.is_some())
+    }
+
+    /// Returns the other moving streams that a site has not confirmed, if this stream is moving, too.
+    pub(super) fn companions(&mut self, id: StreamId, site: &SiteName) -> Vec<StreamId> {
+        if !self.is_moving(id) {
+            return Vec::new();
+        }
+        self.cache.visit(self.catalog.marked.len());
+        let is_lacking =
+            |other: StreamId| self.defined(other).is_some_and(|one| !one.confirmed.contains(site.as_str()));
+        let others = self.catalog.marked.iter().copied().filter(|other| *other != id);
+        others.filter(|other| self.is_moving(*other) && is_lacking(*other)).take(MOVING_STREAMS_MAX - 1).collect()
+    }
+
+    /// Returns the definition with which a stream yields. It is older than the whole one, so a late copy of it changes nothing.
+    pub(super) fn yielding(&self, id: StreamId, mut definition: Definition) -> Option<Definition> {
+        let mut subjects = self.defined(id)?.steady_subjects.clone()?;
+        if subjects.is_empty() {
+            subjects.push(format!("_moving.{}", self.catalog.stream(id).ok()?.row.config.name));
+        }
+        definition.settings.insert("subjects".to_owned(), subjects.into());
+        definition.changed_ns = definition.changed_ns.saturating_sub(1);
+        Some(definition)
+    }
+
+    /// At a site: takes a definition together with its companions. It leaves out those that the site would refuse. Each of them has a
+    /// request of its own, whose answer tells the reason.
+    pub(super) fn take_together(
+        &mut self,
+        name: &str,
+        definition: &Definition,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
+        if definition.companions.is_empty() {
+            return Ok(Progress::Done(()));
+        }
+        let companions = definition.companions.iter().map(|(other, one)| (other.as_str(), one));
+        let all: Vec<_> = companions.filter(|(other, _)| *other != name).chain([(name, definition)]).collect();
+        if self.job().changes.is_none() {
+            let changes = all.iter().filter_map(|(name, one)| self.change_for(name, one, operation)).collect();
+            self.job().changes = Some(Box::new(ChangeSet::new(changes, Purpose::Define)));
+            self.grant_claim();
+        }
+        let made: Vec<_> = done!(self.continue_changes()?).made_streams().map(str::to_owned).collect();
+        for (name, one) in all.iter().filter(|(name, _)| made.iter().any(|other| other == name)) {
+            self.note_taken(name, one.changed_ns)?;
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Returns the request for a definition, unless the site has its settings, or does not take it.
+    fn change_for(&mut self, name: &str, definition: &Definition, operation: &Operation) -> Option<Change> {
+        let wanted = self.read_definition(name, definition).ok()?.ok().filter(|wanted| !wanted.is_same)?;
+        let rights = self.author_rights(name, &definition.author, operation).ok()?;
+        let kind = if wanted.exists { ChangeKind::Update } else { ChangeKind::Creation };
+        Some(Change { stream: name.to_owned(), kind, operation: wanted.request(rights, operation) })
+    }
+
+    /// At a site: stores the time of a definition that a stream has got.
+    pub(super) fn note_taken(&mut self, name: &str, changed_ns: u64) -> Result<(), ApiError> {
+        let id = self.catalog.stream_id(name)?;
+        if changed_ns > self.defined(id).map_or(0, |defined| defined.changed_ns) {
+            self.catalog.stream_mut(id)?.row.defined = Some(Box::new(Defined { changed_ns, ..Defined::default() }));
+            self.cache.touch(id.key(Kind::Stream, 0, 0));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the subjects of each list that the other one covers.
+fn common_subjects(old: &[String], new: &[RawFilter]) -> Vec<String> {
+    let old: Vec<_> = old.iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
+    let is_in = |list: &[RawFilter], subject: &RawFilter| list.iter().any(|one| one.covers(subject));
+    let kept = new.iter().filter(|subject| is_in(&old, subject));
+    let widened = old.iter().filter(|subject| is_in(new, subject) && !new.contains(subject));
+    kept.chain(widened).take(CONFIG_FILTERS_MAX).map(ToString::to_string).collect()
+}

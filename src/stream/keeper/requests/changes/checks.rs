@@ -1,0 +1,177 @@
+//! The first half of a set of changes: fills the draft, passes each change to the checks of its single request, and finds the streams that
+//! exchange subjects. Nothing here changes a stream or a consumer.
+
+use glocal_core::home::subjects_collide;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::name::RawFilter;
+
+use super::{Change, ChangeKind, ChangeSet, Purpose, Rank};
+use crate::config::Retention;
+use crate::keeper::copies::definitions::OFFER_BYTES;
+use crate::keeper::requests::draft::Draft;
+use crate::keeper::requests::streams::read_config;
+use crate::keeper::state::catalog::{Stream, config_bytes};
+use crate::keeper::{Keeper, Progress, StepError, done};
+use crate::rows::{StateRow, StreamRow};
+
+impl Keeper {
+    pub(super) fn read_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<(), ApiError> {
+        let change = set.change(index)?;
+        self.cache.cost += change.operation.payload.len() as u64;
+        if set.purpose != Purpose::Define {
+            change.check_right()?;
+        }
+        let rank = match change.consumer() {
+            Some(name) => self.draft_consumer(set, &change, name)?,
+            None => self.draft_stream(set, &change)?,
+        };
+        set.ranks.extend(rank.map(|rank| (index, rank)));
+        Ok(())
+    }
+
+    fn draft_stream(&mut self, set: &mut ChangeSet, change: &Change) -> Result<Option<Rank>, ApiError> {
+        let (config, filters) = read_config(&change.stream, &change.operation.payload)?;
+        self.cache.visit(filters.len() * filters.len());
+        if change.kind == ChangeKind::Update {
+            set.draft.replaced.insert(self.catalog.stream_id(&change.stream)?);
+        } else if self.created_before(&config)?.is_some() {
+            return Ok(None);
+        }
+        set.filters += filters.len();
+        let stream = Stream::new(StreamRow::new(config, self.clock.ns), filters.into(), StateRow::default());
+        set.draft.streams.insert(change.stream.clone(), stream);
+        Ok(Some(Rank::Stream))
+    }
+
+    fn draft_consumer(&mut self, set: &mut ChangeSet, change: &Change, name: &str) -> Result<Option<Rank>, ApiError> {
+        // The refusal of its stream says all that there is to say.
+        let mut refused = set.refusals.keys().filter_map(|index| set.changes.get(*index));
+        if refused.any(|other| other.consumer().is_none() && other.stream == change.stream) {
+            return Ok(None);
+        }
+        let wanted = self.read_wanted_consumer(&set.draft, &change.stream, &[name], &change.operation)?;
+        let is_queue = set.draft.stream(&self.catalog, &change.stream)?.row.config.retention == Retention::WorkQueue;
+        let rank = match wanted.old.map(|id| self.catalog.consumer(id)).transpose()? {
+            None => Rank::NewConsumer,
+            Some(_) if !is_queue => Rank::Reader,
+            Some(old) if is_narrowed(&old.filters, &wanted.filters) => Rank::NarrowedWorkers,
+            Some(_) => Rank::Workers,
+        };
+        set.filters += wanted.filters.len();
+        set.draft.consumers.entry(change.stream.clone()).or_default().insert(name.to_owned(), wanted.filters);
+        Ok(Some(rank))
+    }
+
+    pub(super) fn check_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
+        let change = set.change(index)?;
+        self.cache.cost += change.operation.payload.len() as u64;
+        let checked = match change.consumer() {
+            Some(name) => self.check_drafted_consumer(&mut set.draft, &change, name),
+            None => self.check_drafted_stream(&mut set.draft, &change),
+        };
+        // The result of the checks must hold until the changes are made.
+        self.job().may_step_aside = false;
+        let bytes = done!(checked?);
+        if bytes > 0 {
+            self.check_memory(set.added_bytes + bytes)?;
+        }
+        set.added_bytes += bytes;
+        Ok(Progress::Done(()))
+    }
+
+    /// Returns the memory that the change will take, in bytes.
+    fn check_drafted_stream(&mut self, draft: &mut Draft, change: &Change) -> Result<Progress<u64>, StepError> {
+        let Stream { row: StreamRow { config, .. }, filters, .. } = draft.stream(&self.catalog, &change.stream)?;
+        let (config, filters) = (config.clone(), filters.clone());
+        let rights = &*change.operation.rights;
+        let old = self.catalog.stream_id(&change.stream).ok();
+        let checked = match old {
+            Some(id) => self.check_stream_update(draft, id, &config, &filters, rights),
+            None => self.check_stream_creation(draft, &config, &filters, rights),
+        };
+        let mapped_by = done!(match checked {
+            Err(StepError::Refused(error)) if error.is(ErrorKind::SubjectsOverlap) => {
+                return Err(self.explain_overlap(draft, &change.stream).unwrap_or(error).into());
+            }
+            checked => checked?,
+        });
+        if let Some(stream) = draft.streams.get_mut(&change.stream) {
+            stream.row.mapped_by = mapped_by;
+        }
+        draft.added_streams += usize::from(old.is_none());
+
+        let was = old.map(|id| self.catalog.stream(id)).transpose()?.map(|stream| &stream.row.config);
+        let gets_offers = config.is_at_sites() && self.site().is_none() && was.is_none_or(|was| !was.is_at_sites());
+        let offer_bytes = if gets_offers { self.sites.all.len() as u64 * OFFER_BYTES } else { 0 };
+        let own_bytes = config_bytes(&config).saturating_sub(was.map_or(0, config_bytes));
+        Ok(Progress::Done(own_bytes + offer_bytes + self.added_source_bytes(&config, old)))
+    }
+
+    /// Names the subject at which the comparison has stopped, and the stream that it overlaps.
+    fn explain_overlap(&mut self, draft: &Draft, name: &str) -> Option<ApiError> {
+        self.cache.visit(self.catalog.filters.len());
+        let subject = draft.streams.get(name)?.subjects().get(self.job.as_ref()?.done)?;
+        let held = self.catalog.streams.iter().filter(|(id, _)| !draft.replaced.contains(id));
+        let held = held.map(|(_, stream)| &**stream).filter(|one| !one.row.is_deleted && !one.row.is_closed());
+        held.chain(draft.streams.values()).filter(|other| other.row.config.name != name).find_map(|other| {
+            let taken = other.subjects().iter().find(|taken| subjects_collide(taken, subject))?;
+            let reason = format!("'{subject}' overlaps '{taken}' of the stream {}", other.row.config.name);
+            Some(ApiError::new(ErrorKind::SubjectsOverlap, reason))
+        })
+    }
+
+    /// Returns the memory that the change will take, in bytes.
+    fn check_drafted_consumer(
+        &mut self,
+        draft: &mut Draft,
+        change: &Change,
+        name: &str,
+    ) -> Result<Progress<u64>, StepError> {
+        let wanted = self.read_wanted_consumer(draft, &change.stream, &[name], &change.operation)?;
+        let old_bytes = match wanted.old {
+            Some(_) if !wanted.is_changed => return Ok(Progress::Done(0)),
+            Some(id) => {
+                done!(self.check_consumer_update(draft, id, &wanted.config, &wanted.filters)?);
+                config_bytes(&self.catalog.consumer(id)?.row.config)
+            }
+            None => {
+                self.check_consumer_count(draft.added_consumers)?;
+                done!(self.check_new_consumer(draft, &change.stream, &wanted.config, &wanted.filters)?);
+                draft.added_consumers += 1;
+                0
+            }
+        };
+        Ok(Progress::Done(config_bytes(&wanted.config).saturating_sub(old_bytes)))
+    }
+
+    /// Compares the wanted subjects of a stream with the present ones of the other updated streams.
+    pub(super) fn find_taken(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
+        let name = set.change(index)?.stream;
+        let own = self.catalog.stream_id(&name).ok();
+        let updated = set.draft.replaced.iter().filter(|id| Some(**id) != own);
+        let others: Vec<_> =
+            updated.filter_map(|id| self.catalog.stream(*id).ok()).flat_map(Stream::subjects).collect();
+        let wanted = set.draft.stream(&self.catalog, &name)?.subjects();
+        if done!(self.job.get_or_insert_default().overlap(wanted, &others, &mut self.cache)) {
+            set.moving.insert(index);
+        }
+        Ok(Progress::Done(()))
+    }
+
+    /// Compares the present subjects of a stream with the wanted ones of the others.
+    pub(super) fn find_given(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
+        let name = set.change(index)?.stream;
+        let Ok(own) = self.catalog.stream_id(&name) else { return Ok(Progress::Done(())) };
+        let others: Vec<_> = set.draft.subjects_beside(&name).collect();
+        let present = self.catalog.stream(own)?.subjects();
+        if done!(self.job.get_or_insert_default().overlap(present, &others, &mut self.cache)) {
+            set.moving.insert(index);
+        }
+        Ok(Progress::Done(()))
+    }
+}
+
+/// Returns true if new filters match no subject that the old ones do not. An empty list matches all.
+fn is_narrowed(old: &[RawFilter], new: &[RawFilter]) -> bool {
+    old.is_empty() || (!new.is_empty() && new.iter().all(|filter| old.iter().any(|one| one.covers(filter))))
+}

@@ -1,0 +1,70 @@
+//! Holds the streams and consumers that a set of changes wants, see [`super::changes`].
+//!
+//! Each check that compares a stream or consumer with others sees the catalog through a *draft*. A single request has an empty one, so
+//! both kinds of requests pass the same code.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::name::RawFilter;
+
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{Catalog, StreamId};
+
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Draft {
+    /// New and updated streams by name.
+    pub(super) streams: BTreeMap<String, Stream>,
+    /// Numbers of the updated ones.
+    pub(super) replaced: BTreeSet<StreamId>,
+    /// Filters of new and updated consumers, by stream and name.
+    pub(super) consumers: BTreeMap<String, BTreeMap<String, Vec<RawFilter>>>,
+    /// Number of the new streams that have passed their checks.
+    pub(super) added_streams: usize,
+    /// The same for consumers.
+    pub(super) added_consumers: usize,
+    /// True if a consumer may keep a filter whose subjects its stream has lost. Their messages may still wait for it.
+    pub(super) keeps_filters: bool,
+}
+
+impl Draft {
+    /// Returns a stream as it will be. It may be closed to clients.
+    pub(in crate::keeper) fn stream<'s>(&'s self, catalog: &'s Catalog, name: &str) -> Result<&'s Stream, ApiError> {
+        match self.streams.get(name) {
+            Some(stream) => Ok(stream),
+            None => catalog.stream(catalog.any_id(name).ok_or_else(ApiError::stream_not_found)?),
+        }
+    }
+
+    /// Same as [`Self::stream`] for a stream that clients can use.
+    pub(in crate::keeper) fn open_stream<'s>(
+        &'s self,
+        catalog: &'s Catalog,
+        name: &str,
+    ) -> Result<&'s Stream, ApiError> {
+        match self.streams.get(name) {
+            Some(stream) => Ok(stream),
+            None => catalog.stream(catalog.stream_id(name)?),
+        }
+    }
+
+    /// Returns the subjects that the streams of the draft will have, except those of the stream `name`.
+    pub(super) fn subjects_beside<'s>(&'s self, name: &'s str) -> impl Iterator<Item = &'s RawFilter> {
+        self.streams.iter().filter(move |(other, _)| *other != name).flat_map(|(_, stream)| stream.subjects())
+    }
+
+    /// Returns the filters that each consumer of a stream will have, except the one with the name `own`.
+    pub(super) fn siblings<'s>(
+        &'s self,
+        catalog: &'s Catalog,
+        stream: &str,
+        own: Option<&str>,
+    ) -> Vec<&'s [RawFilter]> {
+        let drafted = self.consumers.get(stream);
+        let held = catalog.any_id(stream).into_iter().flat_map(|id| catalog.consumers_of(id));
+        let held = held.map(|consumer| (&consumer.row.config.name, &*consumer.filters));
+        let kept = held.filter(|(name, _)| drafted.is_none_or(|drafted| !drafted.contains_key(*name)));
+        let wanted = drafted.into_iter().flatten().map(|(name, filters)| (name, filters.as_slice()));
+        kept.chain(wanted).filter(|(name, _)| Some(name.as_str()) != own).map(|(_, filters)| filters).collect()
+    }
+}
