@@ -74,6 +74,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              no agent with narrow rules and no guest changes or learns anything outside its names, with random requests to a home
              and a site (run/tests/interference_test.sh; as many seeds as fit 10 min)
   models     the mesh keeps its promises for 120 seeds of the simulator, and streams theirs for 2,000 seeds and 10,000 random histories;
+             the dry run of a tenant's file is its apply, for 500 pairs of files;
              copies and MQTT sessions keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
              all unit tests with the full number of random cases
   http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
@@ -405,6 +406,7 @@ part_models() {
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
         GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture --skip copies_keep --skip sessions_keep &&
         GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 500)) cargo test -p glocal-sim --lib -- --nocapture copies_keep sessions_keep &&
+        GLOCAL_FILE_SEEDS=$TEST_SEED..$((TEST_SEED + 500)) cargo test --test it tenant_file::pairs -- --nocapture &&
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }

@@ -201,6 +201,7 @@ declare -A NEEDS=(
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
     [usage_test]='python node jq' [export_test]=jq [figures_test]=python
+    [tenant_file_test]='jq ip namespaces'
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
@@ -214,6 +215,7 @@ SECOND_SUITES=(
     mqtt_{judge,model}_test                               # beside mqtt_test
     cell_commands_test lone_cell_test                     # beside cell_test
     one_way_loss_test                                     # beside federation_failover_test
+    tenant_file_test                                      # beside the module 'tenant_file'
     released_names_test                                   # beside the module 'samples'
     {migrate,on_call,page,status}_test                    # beside the tests of their crates
     # Beside the commands in their guides:

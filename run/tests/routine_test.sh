@@ -108,7 +108,7 @@ say '── files'
 sed 's/800 MiB/1 KiB/' "$FILE" >"$RUN/lower.toml"
 check 'a lower limit needs --yes' fails_with 'lower max_bytes' on hq tenant apply "$RUN/lower.toml"
 : >"$RUN/empty.toml"
-check 'an empty file does not open the tenant' fails_with 'pass --yes' on hq tenant apply "$RUN/empty.toml"
+check 'an empty file does not open the tenant' fails_with 'states nothing' on hq tenant apply "$RUN/empty.toml"
 on hq tenant show --streams >"$RUN/shown.toml"
 check 'show prints a file without a difference' on hq tenant diff "$RUN/shown.toml"
 { printf '\xef\xbb\xbf' && sed 's/$/\r/' "$FILE"; } >"$RUN/windows.toml"

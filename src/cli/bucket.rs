@@ -8,11 +8,13 @@ use anyhow::anyhow;
 use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind, Source};
 use serde_json::{Value, json};
 
+use self::settings::differences;
 use super::failure::{usage, with_hint};
 use super::fields::{text, without_nulls};
 use super::output::{self, counted};
 use super::stream::{Home, at_sites, confirm, copies, duration, print_list, show_duration, show_size, show_time};
-use super::units::size;
+
+pub(super) mod settings;
 
 /// Arguments of `create` for both kinds of buckets.
 #[derive(Debug, clap::Args)]
@@ -23,15 +25,6 @@ pub(super) struct Settings {
     /// Changes the given settings if the bucket exists.
     #[arg(long)]
     update: bool,
-    /// Age at which the contents are deleted, such as 7d; 0 means never.
-    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-    ttl: Option<Duration>,
-    /// Maximum size of the bucket, such as 100MiB; 0 leaves only the tenant's quota.
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    max_bytes: Option<u64>,
-    /// Text that 'list' and 'info' show.
-    #[arg(long, value_name = "TEXT")]
-    description: Option<String>,
     /// Bucket to mirror, as NAME@SITE; the site may be 'home'. The mirror answers reads, and sends changes to this origin.
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
     mirror: Option<Source>,
@@ -79,12 +72,11 @@ pub(super) struct Buckets<'h> {
 }
 
 impl Buckets<'_> {
-    /// Creates a bucket, or compares the existing one with the given settings. `more` has the settings that only this kind of bucket has.
-    pub(super) async fn create(self, settings: Settings, more: BucketConfig) -> anyhow::Result<ExitCode> {
-        let Settings { bucket, update, ttl, max_bytes, description, mirror, sites } = settings;
+    /// Creates a bucket, or compares the existing one with the given settings. `config` has those of [`settings::Bucket`].
+    pub(super) async fn create(self, settings: Settings, config: BucketConfig) -> anyhow::Result<ExitCode> {
+        let Settings { bucket, update, mirror, sites } = settings;
         sites.check(self.home).await?;
         self.check_mark(&bucket, sites.mark(), update, mirror.is_some()).await?;
-        let config = BucketConfig { description, ttl, max_bytes, ..more };
         let streams = &self.home.streams;
         let about = self.home.placed(&format!("bucket {bucket}"));
         let (result, line) = match streams.bucket_info(self.kind, &bucket).await {
@@ -321,23 +313,6 @@ pub(super) fn print_facts<'k>(
 
 fn known<'k>(facts: impl IntoIterator<Item = (&'k str, Option<String>)>) -> Vec<Vec<String>> {
     facts.into_iter().filter_map(|(key, fact)| Some(vec![key.to_owned(), fact?])).collect()
-}
-
-/// Returns the flags whose values the bucket does not have.
-fn differences(given: &BucketConfig, old: &BucketConfig) -> Vec<&'static str> {
-    /// A bucket reports a setting of zero as none.
-    fn differs<T: Clone + Default + PartialEq>(given: &Option<T>, old: &Option<T>) -> bool {
-        given.as_ref().is_some_and(|given| *given != old.clone().unwrap_or_default())
-    }
-    let flags = [
-        ("--description", differs(&given.description, &old.description)),
-        ("--ttl", differs(&given.ttl, &old.ttl)),
-        ("--max-bytes", differs(&given.max_bytes, &old.max_bytes)),
-        ("--history", differs(&given.history, &old.history)),
-        ("--max-value-bytes", differs(&given.max_value_bytes, &old.max_value_bytes)),
-        ("--marker-ttl", differs(&given.marker_ttl, &old.marker_ttl)),
-    ];
-    flags.into_iter().filter(|(_, differs)| *differs).map(|(flag, _)| flag).collect()
 }
 
 /// Returns a bucket as a JSON object. Times are in nanoseconds, as for streams.

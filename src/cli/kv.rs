@@ -1,15 +1,14 @@
 //! `glocal kv`: key-value buckets, compatible with those of NATS clients.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
-use glocal_client::{BucketConfig, BucketKind, KeyValue};
-use glocal_core::limits::BUCKET_HISTORY_MAX;
+use glocal_client::{BucketKind, KeyValue};
 
-use super::bucket::{Buckets, Compaction, Settings, lifetime, name};
+use super::bucket::settings::Bucket;
+use super::bucket::{Buckets, Compaction, Settings, name};
 use super::output::complain;
+use super::stream::table::Flags;
 use super::stream::{Home, Remote};
-use super::units::size;
 
 mod read;
 mod write;
@@ -95,24 +94,16 @@ and --ttl from its origin, if that answers when the mirror is created.")]
 struct Create {
     #[command(flatten)]
     settings: Settings,
-    /// Number of revisions that each key keeps, from 1 to 64; 1 by default.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=BUCKET_HISTORY_MAX))]
-    history: Option<u64>,
-    /// Maximum size of a value, such as 4KiB.
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    max_value_bytes: Option<u64>,
-    /// Leaves a marker for this time when a key expires, so that watchers learn of it.
-    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-    marker_ttl: Option<Duration>,
+    #[command(flatten)]
+    given: Flags<Bucket>,
 }
 
 async fn create(home: &Home, args: Create) -> anyhow::Result<ExitCode> {
-    let Create { settings, history, max_value_bytes, marker_ttl } = args;
-    if marker_ttl.is_some_and(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() > 0) {
+    let Create { settings, given: Flags(Bucket { config, .. }) } = args;
+    if config.marker_ttl.is_some_and(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() > 0) {
         complain("warning", "--marker-ttl counts only whole seconds");
     }
-    let more = BucketConfig { history, max_value_bytes, marker_ttl, ..BucketConfig::default() };
-    buckets(home).create(settings, more).await
+    buckets(home).create(settings, config).await
 }
 
 #[derive(Debug, clap::Args)]

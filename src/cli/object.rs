@@ -3,15 +3,17 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::{BucketConfig, BucketKind, ObjectInfo, ObjectStore};
+use glocal_client::{BucketKind, ObjectInfo, ObjectStore};
 use glocal_core::text::hex;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
+use super::bucket::settings::Bucket;
 use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts};
 use super::fields::text;
 use super::fields::without_nulls;
 use super::output::counted;
+use super::stream::table::Flags;
 use super::stream::{Home, Remote, confirm_named, print_list, show_size, show_time};
 
 mod get;
@@ -83,10 +85,12 @@ A lower --ttl deletes at once. A full bucket refuses new objects.")]
 struct Create {
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    given: Flags<Bucket, false>,
 }
 
 async fn create(home: &Home, args: Create) -> anyhow::Result<ExitCode> {
-    buckets(home).create(args.settings, BucketConfig::default()).await
+    buckets(home).create(args.settings, args.given.0.config).await
 }
 
 #[derive(Debug, clap::Args)]

@@ -27,6 +27,7 @@ mod put;
 mod report;
 mod schedules;
 pub(super) mod settings;
+pub(super) mod table;
 pub(super) mod units;
 mod worker;
 

@@ -29,7 +29,7 @@ mod cautions;
 mod change;
 mod declared;
 mod desk;
-mod keys;
+mod requests;
 mod steps;
 mod streams;
 

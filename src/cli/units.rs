@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use glocal_core::limits::{LONG_LIFE_DAYS_MAX, VALIDITY_DAYS_MAX};
 use glocal_fabric::plan::Away;
-use glocal_settings::units::{DAY, SECOND, parse_duration, parse_duration_in, parse_size, parse_time};
+use glocal_settings::units::{DAY, SECOND, check_grouping, parse_duration, parse_duration_in, parse_size, parse_time};
 use time::format_description::well_known::Rfc3339;
 
 /// Parses a time limit of at most a year. A number alone means seconds.
@@ -15,7 +15,8 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
 /// Parses a duration of at most `max`. A number alone means seconds.
 pub(crate) fn duration(text: &str, max: Duration) -> Result<Duration, String> {
     let needed = "a duration such as 500ms, 30s, 10m, 2h or 7d is needed";
-    let duration = parse_duration(text, SECOND).map_err(|error| error.reason_or(needed))?;
+    let duration =
+        check_grouping(text).and_then(|()| parse_duration(text, SECOND)).map_err(|error| error.reason_or(needed))?;
     if duration > max {
         return Err(format!("at most {} days are allowed", max.as_secs() / DAY.as_secs()));
     }
@@ -34,7 +35,8 @@ pub(crate) fn long_life(text: &str) -> Result<u32, String> {
 
 fn days_up_to(text: &str, max: u32) -> Result<u32, String> {
     let needed = format!("from 1 to {max} days are needed, such as 30, 30d or '2 weeks'");
-    let days = parse_duration_in(text, DAY).map_err(|error| error.reason_or(&needed))?;
+    let days =
+        check_grouping(text).and_then(|()| parse_duration_in(text, DAY)).map_err(|error| error.reason_or(&needed))?;
     u32::try_from(days).ok().filter(|days| (1..=max).contains(days)).ok_or(needed)
 }
 
@@ -46,7 +48,9 @@ pub(crate) fn away(text: &str) -> Result<Away, String> {
 
 /// Parses a number of bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    parse_size(text).map_err(|error| error.reason_or("a size such as 4096, 512KiB or 1.5GB is needed"))
+    check_grouping(text)
+        .and_then(|()| parse_size(text))
+        .map_err(|error| error.reason_or("a size such as 4096, 512KiB or 1.5GB is needed"))
 }
 
 /// Parses a date, or a time with a zone. Returns it in the form of RFC 3339.
@@ -65,11 +69,12 @@ mod tests {
         assert_eq!(seconds("2.5"), Ok(Duration::from_millis(2500)));
         assert_eq!(seconds("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(days("14"), Ok(14));
+        assert!(size("1.500 MB").unwrap_err().contains("write 1500 or 1.5"));
         assert_eq!(days("2 weeks"), Ok(14));
-        for bad in ["", "-1", "nan", "inf", "1e30", "366d"] {
+        for bad in ["", "-1", "nan", "inf", "1e30", "366d", "1.000 s"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }
-        for bad in ["0", "826", "1.5", "12h"] {
+        for bad in ["0", "826", "1.5", "12h", "1.000 days"] {
             assert!(days(bad).is_err(), "{bad}");
         }
     }

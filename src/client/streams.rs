@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER};
+use glocal_core::home::{ACKS_HEADER, CHANGES_HEADER, EXPECTED_SITE_HEADER};
 use glocal_core::jetstream::{ApiError, StatusLine};
 use glocal_core::name::{Class, SiteName};
 use glocal_core::site::{api_prefix, is_of_bucket};
@@ -221,6 +221,18 @@ impl Streams {
         let mut publish = control(self.api_subject(request), body.to_string());
         // The header is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Merge", "true");
+        parse(&self.client.request_with(publish, self.timeout).await?)
+    }
+
+    /// Has the home check a set of changes as a whole, and with `makes` also make them. `docs/JETSTREAM.md` describes the body and the
+    /// answer. `request` is the first of the changes. Only a home whose `USAGE` has `changes` may get it.
+    ///
+    /// # Errors
+    /// [`StreamError`], unless only single changes are refused.
+    pub async fn change_set(&self, request: &str, body: String, makes: bool) -> Result<Value, StreamError> {
+        let mut publish = control(self.api_subject(request), body);
+        // The header is constant, so adding it cannot fail.
+        let _ = publish.headers.add(CHANGES_HEADER, if makes { "make" } else { "check" });
         parse(&self.client.request_with(publish, self.timeout).await?)
     }
 

@@ -104,6 +104,14 @@ impl<'a> At<'a, &'a RawValue> {
         self.convert_as(Some(noun), wanted, convert)
     }
 
+    /// Warns of a quantity whose point can group thousands. It is no error, because a broker must still start with its stored files.
+    pub fn warn_of_grouping(&self) {
+        let Some(text) = self.value.text() else { return };
+        if let Err(UnitError::Ambiguous(reason)) = crate::units::check_grouping(text) {
+            self.warn(format!("\"{}\" counts as a fraction, but {reason}", crate::shown(text)));
+        }
+    }
+
     /// Returns the value as a string. Reports another type.
     pub fn string(self) -> Option<At<'a, String>> {
         self.convert("a string", |value| value.text().map(str::to_owned).ok_or(Wrong::Type))

@@ -98,7 +98,10 @@ impl<'a> Reader<'a> {
         let wanted = format!("a size from {} to {} bytes, such as \"1 MiB\"", range.start(), range.end());
         let is_rate = key.ends_with("_per_s") || self.at.path.ends_with("_per_s");
         let parse = if is_rate { parse_size_per_second } else { parse_size };
-        self.value(key)?.convert(&wanted, |value| Ok(value.quantity(&range, parse)?)).map(|at| at.value)
+        self.value(key)
+            .inspect(At::warn_of_grouping)?
+            .convert(&wanted, |value| Ok(value.quantity(&range, parse)?))
+            .map(|at| at.value)
     }
 
     /// Returns a duration as a number of `unit`, from such a number or a text such as `"2 weeks"`.
@@ -109,7 +112,7 @@ impl<'a> Reader<'a> {
         let range = (*range.start()).into()..=(*range.end()).into();
         let wanted = format!("an integer from {} to {}, or as much time with a unit", range.start(), range.end());
         let count = |value: &RawValue| Ok(value.quantity(&range, |text| parse_duration_in(text, unit))?);
-        self.value(key)?.convert(&wanted, count)?.value.try_into().ok()
+        self.value(key).inspect(At::warn_of_grouping)?.convert(&wanted, count)?.value.try_into().ok()
     }
 
     /// Returns a time, from a date or a time with a zone, each with or without quotes.

@@ -37,6 +37,26 @@ impl UnitError {
     }
 }
 
+/// Refuses a number with a unit whose point can also group thousands, as in `1.000 days`. The parsers below take it for a fraction.
+///
+/// # Errors
+/// [`UnitError::Ambiguous`].
+pub fn check_grouping(text: &str) -> Result<(), UnitError> {
+    let is_grouped = |(whole, fraction): &(&str, &str)| {
+        (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3 && !fraction.contains('.')
+    };
+    // Programs print a number alone with three decimals, and people do not group it.
+    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.').filter(|_| text.contains(char::is_alphabetic));
+    let Some((whole, fraction)) = numbers.filter_map(|number| number.split_once('.')).find(is_grouped) else {
+        return Ok(());
+    };
+    let short = format!("{whole}.{fraction}").trim_end_matches('0').trim_end_matches('.').to_owned();
+    let exact = if fraction.ends_with('0') { short } else { format!("{whole}.{fraction}0") };
+    Err(UnitError::Ambiguous(format!(
+        "has a point that can mark thousands or a fraction; write {whole}{fraction} or {exact}"
+    )))
+}
+
 /// Prefixes for the powers of 1000 or 1024, from the first power on.
 const PREFIXES: &str = "kmgtp";
 

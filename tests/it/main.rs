@@ -78,4 +78,5 @@ mod samples;
 mod sites;
 mod stream_store;
 mod support;
+mod tenant_file;
 mod tidy;

@@ -16,10 +16,11 @@ use super::at_sites;
 use super::copies::{warn_of_ended, warn_of_origins};
 use super::home::{Home, name};
 use super::report::{origins, subjects};
-use super::settings::{Given, Limits, Origins, Reader, consumer_defaults, dead_letter_stream, subjects_of};
+use super::settings::{Given, Limits, Reader, consumer_defaults, dead_letter_stream};
+use super::table::Flags;
 use crate::failure::with_hint;
 use crate::output::complain;
-use crate::topic::{self, Topics};
+use crate::topic;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -52,35 +53,18 @@ pub(super) struct Args {
     /// Name of the stream.
     #[arg(value_parser = name)]
     stream: String,
-    /// Makes a work queue instead of a log.
-    #[arg(short, long)]
-    queue: bool,
-    /// With --queue: makes no consumer. A source can collect only the jobs that no consumer takes.
-    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "filter_topic", "lease", "deliveries", "ordered", "sync"])]
-    no_consumer: bool,
     /// Changes the given settings if the stream or consumer exists.
     #[arg(long)]
     update: bool,
-    /// Subjects to store; repeat for more. The default is the stream's name and all subjects below it, and none for a copy.
-    #[arg(long, value_name = "FILTER")]
-    subject: Vec<String>,
-    /// Topics to store, as a filter of MQTT; repeat for more.
-    #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
-    topic: Vec<Topics>,
-    /// Stores the verified tenant, region and name of each new message's sender, as its header Glocal-Sender.
-    #[arg(long, conflicts_with = "mirror")]
-    sender: bool,
-    /// With --update: stores no senders any more. Those of the stored messages stay.
-    #[arg(long, requires = "update", conflicts_with = "sender")]
-    no_sender: bool,
+    #[command(flatten)]
+    given: Flags<Given>,
+    /// With --queue: makes no consumer. A source can collect only the jobs that no consumer takes.
+    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "filter-topic", "lease", "deliveries", "ordered", "sync"])]
+    no_consumer: bool,
     #[command(flatten)]
     sites: at_sites::Args,
     #[command(flatten)]
-    limits: Limits,
-    #[command(flatten)]
-    origins: Origins,
-    #[command(flatten)]
-    reader: Reader,
+    reader: Flags<Reader>,
 }
 
 /// Stream or consumer that the command has dealt with.
@@ -103,11 +87,9 @@ enum Change {
 }
 
 /// Runs the command.
-pub(super) async fn run(home: &Home, mut args: Args) -> anyhow::Result<ExitCode> {
-    topic::warn_of(&args.subject, "--topic");
-    topic::warn_of(&args.reader.filter, "--filter-topic");
-    args.subject.extend(subjects_of(&args.topic));
-    args.reader.filter.extend(subjects_of(&args.reader.filter_topic));
+pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    topic::warn_of(args.given.0.subjects.iter().flatten(), "--topic");
+    topic::warn_of(&args.reader.0.filter, "--filter-topic");
     args.sites.check(home).await?;
     let mut parts = Vec::new();
     if let Err(error) = make(home, &args, &mut parts).await {
@@ -121,7 +103,7 @@ pub(super) async fn run(home: &Home, mut args: Args) -> anyhow::Result<ExitCode>
     for part in parts {
         home.say(&part.info, &part.line)?;
     }
-    if args.origins.copies() {
+    if args.given.0.copies() {
         warn_of_origins(home, &args.stream).await;
     }
     args.sites.conclude(home, &args.stream, args.update).await?;
@@ -147,16 +129,9 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
 
 /// Makes the parts one after the other, and adds each to `parts`.
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
-    let Args { stream, limits, reader, .. } = args;
-    let mut given = Given {
-        subjects: (!args.subject.is_empty()).then(|| args.subject.clone()),
-        origins: args.origins.clone(),
-        is_queue: args.queue,
-        is_log: false,
-        stores_sender: (args.sender || args.no_sender).then_some(args.sender),
-        at_sites: args.sites.mark(),
-        limits: Limits::default(),
-    };
+    let Args { stream, given: Flags(flags), reader: Flags(reader), .. } = args;
+    let limits = &flags.limits;
+    let mut given = Given { at_sites: args.sites.mark(), limits: Limits::default(), ..flags.clone() };
     let mut defaults = given.defaults(stream);
     let has_consumer = *reader != Reader::default() || needs_workers(home, args).await;
     // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
@@ -191,7 +166,7 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
 /// Returns true if a work queue gets its consumer without any flag for it. That consumer would prevent another stream's source from
 /// collecting the jobs.
 async fn needs_workers(home: &Home, args: &Args) -> bool {
-    if !args.queue || args.no_consumer {
+    if args.given.0.is_queue != Some(true) || args.no_consumer {
         return false;
     }
     if home.info_if_told(&args.stream).await.is_none() {
@@ -208,7 +183,7 @@ async fn needs_workers(home: &Home, args: &Args) -> bool {
 
 /// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
 async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
-    let Args { stream, reader, .. } = args;
+    let Args { stream, reader: Flags(reader), .. } = args;
     let mut defaults = consumer_defaults(config, reader.consumer.as_deref().unwrap_or("workers"));
     let old = home.streams.consumer_info(stream, &defaults.name).await;
     let old = home.found(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
@@ -238,7 +213,7 @@ async fn ensure_stream(
     {
         return Ok((Part::unchanged(stream, &home.placed(&about), old.json()), config));
     }
-    given.limits.fit_window(&mut config);
+    given.limits.fit_window(old.as_ref().map(|old| &old.config), &mut config);
 
     let (action, answer) = match old {
         Some(_) => ("updated", home.streams.update_stream(&config).await),
@@ -296,7 +271,7 @@ async fn ensure_consumer(
 ) -> anyhow::Result<Part> {
     let stream = args.stream.clone();
     let about = format!("consumer {}", defaults.name);
-    let config = args.reader.apply(old.as_ref().map_or(defaults, |info| info.config.clone()));
+    let config = args.reader.0.apply(old.as_ref().map_or(defaults, |info| info.config.clone()));
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, args.update)?
     {

@@ -5,134 +5,202 @@ use std::time::Duration;
 use glocal_client::{ConsumerConfig, Discard, Retention, Source, StreamConfig};
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::{ORDER_KEY, SYNC_KEY};
+use glocal_core::limits::DUPLICATE_WINDOW_NS_DEFAULT;
 use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_KEY;
+use glocal_fabric::words::quoted;
 
 use super::at_sites;
-use super::copies::{kept, origin};
-use super::home::name;
+use super::copies::{kept, show_origin};
 use super::put::schedules_of;
-use super::units::{duration, size};
-use crate::topic::{self, Topics};
+use super::table::{Form, LARGEST, Row, Settings, show};
 
-#[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Copies")]
-pub(crate) struct Origins {
-    /// Stream to collect, as NAME@SITE or NAME@SITE=FILTER; repeat for more. The site may be 'home', or '*' for all sites. With --update,
-    /// these replace the present sources.
-    #[arg(long, value_name = "ORIGIN", value_parser = origin)]
-    pub(crate) source: Vec<Source>,
-    /// With --update: ends all sources. The collected messages stay.
-    #[arg(long, requires = "update", conflicts_with = "source")]
-    pub(crate) no_sources: bool,
-    /// Stream to repeat with its sequences, as NAME@SITE or NAME@SITE=FILTER. A mirror takes no other messages.
-    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with_all = ["source", "no_sources", "subject", "topic"])]
-    pub(crate) mirror: Option<Source>,
-}
-
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub(crate) struct Limits {
-    /// Maximum age of a message, such as 7d.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) max_age: Option<u64>,
-    /// Maximum number of messages.
-    #[arg(long, value_name = "N")]
-    pub(crate) max_messages: Option<u64>,
-    /// Maximum size of all messages, such as 100MiB.
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    pub(crate) max_bytes: Option<u64>,
-    /// Time in which a repeated message id is recognised; 2m by default.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) duplicate_window: Option<u64>,
-}
-
-#[derive(Debug, Default, PartialEq, clap::Args)]
-#[command(next_help_heading = "Consumer")]
-pub(crate) struct Reader {
-    /// Name of the consumer; 'workers' by default.
-    #[arg(short, long, value_name = "NAME", value_parser = name)]
-    pub(crate) consumer: Option<String>,
-    /// Subjects that the consumer reads; repeat for more. The default is all.
-    #[arg(long, value_name = "FILTER")]
-    pub(crate) filter: Vec<String>,
-    /// Topics that the consumer reads, as a filter of MQTT; repeat for more.
-    #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
-    pub(crate) filter_topic: Vec<Topics>,
-    /// Time for a worker to acknowledge a message; 30s by default. A list has one time per delivery.
-    #[arg(long, value_name = "DURATION", value_delimiter = ',', value_parser = lease)]
-    pub(crate) lease: Vec<u64>,
-    /// Number of deliveries after which a message is a dead letter; 5 by default.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) deliveries: Option<u32>,
-    /// Delivers a message only when the one before it on its subject is done.
-    #[arg(long)]
-    pub(crate) ordered: bool,
-    /// Answers that wait for the disk: 'all' by default, only those to 'acks', or 'none'. After a crash, the last two can repeat the
-    /// deliveries of 100 ms, and 'none' also finished jobs.
-    #[arg(long, value_name = "ANSWERS", value_parser = ["all", "acks", "none"], hide_possible_values = true)]
-    pub(crate) sync: Option<String>,
-}
-
-/// Parses a lease. The home would take 0 for its default.
-fn lease(text: &str) -> Result<u64, String> {
-    match duration(text)? {
-        0 => Err("a lease must be longer than 0; without --lease, it is 30s".to_owned()),
-        ns => Ok(ns),
-    }
-}
-
-/// Returns the subjects for filters of MQTT. No stream can have the subject `>`, so `#` becomes two.
-pub(crate) fn subjects_of(topics: &[Topics]) -> Vec<String> {
-    let filters = topics.iter().flat_map(|Topics(filters)| filters).map(RawFilter::as_str);
-    filters.flat_map(|filter| if filter == ">" { vec!["*", "*.>"] } else { vec![filter] }).map(str::to_owned).collect()
-}
-
-/// Returns true if two texts are subjects that take a common name.
-pub(crate) fn collide(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).ok());
-    one.zip(other).is_some_and(|(one, other)| subjects_collide(&one, &other))
-}
-
-/// Settings of a stream that the user has given. All others keep their values.
-#[derive(Debug, Default)]
+/// Settings of a stream.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Given {
     pub(crate) subjects: Option<Vec<String>>,
-    pub(crate) origins: Origins,
-    pub(crate) is_queue: bool,
-    /// True if the user has said that it is no queue.
-    pub(crate) is_log: bool,
+    pub(crate) sources: Option<Vec<Source>>,
+    pub(crate) mirror: Option<Source>,
+    pub(crate) is_queue: Option<bool>,
     pub(crate) stores_sender: Option<bool>,
     /// True for a stream that exists at every site, and false for one that does not.
     pub(crate) at_sites: Option<bool>,
     pub(crate) limits: Limits,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Limits {
+    max_age: Option<Duration>,
+    max_messages: Option<u64>,
+    max_bytes: Option<u64>,
+    duplicate_window: Option<Duration>,
+}
+
+/// Settings of a consumer.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Reader {
+    pub(crate) consumer: Option<String>,
+    pub(crate) filter: Vec<String>,
+    lease: Vec<Duration>,
+    deliveries: Option<u64>,
+    is_ordered: Option<bool>,
+    sync: Option<String>,
+}
+
+impl Settings for Given {
+    type Config = StreamConfig;
+
+    fn rows() -> Vec<Row<Self>> {
+        let add_subjects = |given: &mut Self, subjects| given.subjects.get_or_insert_default().extend(subjects);
+        vec![
+            Row::<Self>::new(Form::Subjects(add_subjects))
+                .key("subjects")
+                .flag(
+                    "subject",
+                    "Subjects to store; repeat for more. The default is the stream's name and all subjects below it, and none for \
+                     a copy",
+                )
+                .shown(|config| show::list(own_subjects(config))),
+            Row::<Self>::new(Form::Topics(add_subjects))
+                .key("topics")
+                .flag("topic", "Topics to store, as a filter of MQTT; repeat for more"),
+            Row::<Self>::new(Form::Origins(|given, sources| given.sources = Some(sources)))
+                .key("sources")
+                .flag(
+                    "source",
+                    "Stream to collect, as NAME@SITE or NAME@SITE=FILTER; repeat for more. The site may be 'home', or '*' for all \
+                     sites. With --update, these replace the present sources",
+                )
+                .off("no-sources", "With --update: ends all sources. The collected messages stay")
+                .under("Copies")
+                .shown(|config| show::list(at_sites::own_sources(config).map(show_origin))),
+            Row::<Self>::new(Form::Origin(|given, origin| given.mirror = Some(origin)))
+                .key("mirror")
+                .flag(
+                    "mirror",
+                    "Stream to repeat with its sequences, as NAME@SITE or NAME@SITE=FILTER. A mirror takes no other messages",
+                )
+                .with(|flag| flag.conflicts_with_all(["source", "no-sources", "subject", "topic", "sender"]))
+                .under("Copies")
+                .shown(|config| config.mirror.as_ref().map(|origin| quoted(&show_origin(origin)))),
+            Row::<Self>::new(Form::Switch(|given, is_on| given.is_queue = Some(is_on)))
+                .key("queue")
+                .flag("queue", "Makes a work queue instead of a log")
+                .with(|flag| flag.short('q'))
+                .shown(|config| show::switch(config.retention == Retention::WorkQueue)),
+            // Streams and buckets share the flags for this key, see `at_sites::Args`.
+            Row::<Self>::new(Form::Switch(|given, is_on| given.at_sites = Some(is_on)))
+                .key("at_sites")
+                .shown(|config| show::switch(at_sites::is_marked(config))),
+            Row::<Self>::new(Form::Switch(|given, is_on| given.stores_sender = Some(is_on)))
+                .key("sender")
+                .flag(
+                    "sender",
+                    "Stores the verified tenant, region and name of each new message's sender, as its header Glocal-Sender",
+                )
+                .off("no-sender", "With --update: stores no senders any more. Those of the stored messages stay")
+                .shown(|config| show::switch(config.metadata.get(SENDER_KEY).is_some_and(|value| value == "true"))),
+            Row::<Self>::new(Form::Period(|given, age| given.limits.max_age = Some(age)))
+                .key("max_age")
+                .flag("max-age", "Maximum age of a message, such as 7d")
+                .shown(|config| show::period(config.max_age)),
+            Row::<Self>::new(Form::Size(|given, bytes| given.limits.max_bytes = Some(bytes)))
+                .key("max_bytes")
+                .flag("max-bytes", "Maximum size of all messages, such as 100MiB")
+                .shown(|config| show::size(config.max_bytes)),
+            Row::<Self>::new(Form::Count(0..=LARGEST, |given, count| given.limits.max_messages = Some(count)))
+                .key("max_messages")
+                .flag("max-messages", "Maximum number of messages")
+                .shown(|config| config.max_msgs.filter(|max| *max > 0).map(|max| max.to_string())),
+            Row::<Self>::new(Form::Period(|given, window| given.limits.duplicate_window = Some(window)))
+                .key("duplicate_window")
+                .flag("duplicate-window", "Time in which a repeated message id is recognised; 2m by default")
+                .shown(|config| show::period(config.duplicate_window.filter(|window| *window != usual_window(config)))),
+        ]
+    }
+}
+
+impl Settings for Reader {
+    type Config = ConsumerConfig;
+
+    fn rows() -> Vec<Row<Self>> {
+        let rows = [
+            Row::<Self>::new(Form::Name(|given, name| given.consumer = Some(name)))
+                .flag("consumer", "Name of the consumer; 'workers' by default")
+                .with(|flag| flag.short('c')),
+            Row::<Self>::new(Form::Subjects(|given, filters| given.filter.extend(filters)))
+                .key("subjects")
+                .flag("filter", "Subjects that the consumer reads; repeat for more. The default is all")
+                .shown(|config| show::list(config.filters())),
+            Row::<Self>::new(Form::Topics(|given, filters| given.filter.extend(filters)))
+                .key("topics")
+                .flag("filter-topic", "Topics that the consumer reads, as a filter of MQTT; repeat for more"),
+            Row::<Self>::new(Form::Leases(|given, leases| given.lease = leases))
+                .key("lease")
+                .flag("lease", "Time for a worker to acknowledge a message; 30s by default. A list has one time per delivery")
+                .shown(|config| {
+                    let leases = Vec::from_iter(config.backoff.iter().filter_map(|lease| show::period(Some(*lease))));
+                    if leases.len() > 1 { Some(format!("[{}]", leases.join(", "))) } else { show::period(config.ack_wait) }
+                }),
+            Row::<Self>::new(Form::Count(1..=u32::MAX.into(), |given, count| given.deliveries = Some(count)))
+                .key("deliveries")
+                .flag("deliveries", "Number of deliveries after which a message is a dead letter; 5 by default")
+                .shown(|config| config.max_deliver.map(|max| max.to_string())),
+            Row::<Self>::new(Form::Switch(|given, is_on| given.is_ordered = Some(is_on)))
+                .key("ordered")
+                .flag("ordered", "Delivers a message only when the one before it on its subject is done")
+                .shown(|config| show::switch(config.max_ack_pending_per_subject == Some(1))),
+            Row::<Self>::new(Form::Word(&["all", "acks", "none"], |given, word| given.sync = Some(word)))
+                .key("sync")
+                .flag(
+                    "sync",
+                    "Answers that wait for the disk: 'all' by default, only those to 'acks', or 'none'. After a crash, the last \
+                     two can repeat the deliveries of 100 ms, and 'none' also finished jobs",
+                )
+                .with(|flag| flag.value_name("ANSWERS"))
+                .shown(|config| config.metadata.get(SYNC_KEY).filter(|sync| *sync != "all").map(|sync| quoted(sync))),
+        ];
+        rows.into_iter().map(|row| row.under("Consumer")).collect()
+    }
+}
+
 impl Given {
+    /// Returns true if the user has named an origin.
+    pub(crate) fn copies(&self) -> bool {
+        self.sources.as_ref().is_some_and(|sources| !sources.is_empty()) || self.mirror.is_some()
+    }
+
     /// Returns the configuration of a new stream before these settings.
     pub(crate) fn defaults(&self, stream: &str) -> StreamConfig {
-        let defaults = StreamConfig::new(stream).discard(if self.is_queue { Discard::New } else { Discard::Old });
-        if self.origins.copies() && self.at_sites != Some(true) {
+        let discard = if self.is_queue == Some(true) { Discard::New } else { Discard::Old };
+        let defaults = StreamConfig::new(stream).discard(discard);
+        if self.copies() && self.at_sites != Some(true) {
             return defaults;
         }
-        let subjects = [stream.to_owned(), format!("{stream}.>"), format!("{}.>", schedules_of(stream))];
+        let subjects = [stream.to_owned(), format!("{stream}.>"), schedule_subject(stream)];
         defaults.subjects(subjects).allow_msg_schedules(true)
     }
 
     pub(crate) fn apply(&self, config: &mut StreamConfig, is_at_home: bool) {
-        self.origins.apply(config);
+        if let Some(sources) = &self.sources {
+            config.sources = sources.iter().map(|given| kept(given, &config.sources)).collect();
+        }
+        if let Some(given) = &self.mirror {
+            config.mirror = Some(kept(given, &config.mirror));
+        }
         if let Some(subjects) = &self.subjects {
             config.subjects.clone_from(subjects);
-            let schedules = format!("{}.>", schedules_of(&config.name));
+            let schedules = schedule_subject(&config.name);
             // A subject with a leading wildcard can overlap the subject for schedules, which is then left out.
             let has_room = !subjects.iter().any(|subject| collide(subject, &schedules));
             if has_room && (config.sources.is_empty() || config.allow_msg_schedules) {
                 config.subjects.push(schedules);
             }
         }
-        if self.is_queue {
-            config.retention = Retention::WorkQueue;
-        } else if self.is_log && config.retention == Retention::WorkQueue {
-            config.retention = Retention::Limits;
+        match self.is_queue {
+            Some(true) => config.retention = Retention::WorkQueue,
+            Some(false) if config.retention == Retention::WorkQueue => config.retention = Retention::Limits,
+            Some(false) | None => {}
         }
         match self.stores_sender {
             Some(true) => config.metadata.insert(SENDER_KEY.to_owned(), "true".to_owned()),
@@ -143,41 +211,29 @@ impl Given {
         if let Some(is_marked) = self.at_sites {
             at_sites::set_mark(config, is_marked);
         }
-        if is_at_home && at_sites::is_marked(config) && !self.origins.no_sources {
+        if is_at_home && at_sites::is_marked(config) && !self.sources.as_ref().is_some_and(Vec::is_empty) {
             at_sites::collect(config);
-        }
-    }
-}
-
-impl Origins {
-    /// Returns true if the user has named an origin.
-    pub(crate) const fn copies(&self) -> bool {
-        !self.source.is_empty() || self.mirror.is_some()
-    }
-
-    pub(crate) fn apply(&self, config: &mut StreamConfig) {
-        if !self.source.is_empty() || self.no_sources {
-            config.sources = self.source.iter().map(|given| kept(given, &config.sources)).collect();
-        }
-        if let Some(given) = &self.mirror {
-            config.mirror = Some(kept(given, &config.mirror));
         }
     }
 }
 
 impl Limits {
     pub(crate) fn apply(&self, config: &mut StreamConfig) {
-        config.max_age = self.max_age.map(Duration::from_nanos).or(config.max_age);
+        config.max_age = self.max_age.or(config.max_age);
         config.max_msgs = self.max_messages.or(config.max_msgs);
         config.max_bytes = self.max_bytes.or(config.max_bytes);
-        config.duplicate_window = self.duplicate_window.map(Duration::from_nanos).or(config.duplicate_window);
+        config.duplicate_window = self.duplicate_window.or(config.duplicate_window);
     }
 
-    /// Lowers the duplicate window to the maximum age unless the user has given one, as the home does for a new stream.
-    pub(crate) fn fit_window(&self, config: &mut StreamConfig) {
-        if let (None, Some(age)) = (self.duplicate_window, config.max_age.filter(|age| !age.is_zero())) {
-            config.duplicate_window = config.duplicate_window.map(|window| window.min(age));
+    /// Lets the duplicate window follow the maximum age unless the user has given one, as the home does for a new stream.
+    pub(crate) fn fit_window(&self, old: Option<&StreamConfig>, config: &mut StreamConfig) {
+        if self.duplicate_window.is_some() {
+            return;
         }
+        let was_usual = old.is_some_and(|old| old.duplicate_window == Some(usual_window(old)));
+        let longest = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
+        let window = if was_usual { Some(usual_window(config)) } else { config.duplicate_window };
+        config.duplicate_window = window.map(|window| window.min(longest));
     }
 }
 
@@ -186,21 +242,55 @@ impl Reader {
         if !self.filter.is_empty() {
             config = config.filter_subjects(&self.filter);
         }
-        let leases: Vec<_> = self.lease.iter().copied().map(Duration::from_nanos).collect();
-        if let Some(&first) = leases.first() {
+        if let Some(&first) = self.lease.first() {
             config.ack_wait = Some(first);
-            config.backoff = if leases.len() > 1 { leases } else { Vec::new() };
+            config.backoff = if self.lease.len() > 1 { self.lease.clone() } else { Vec::new() };
         }
-        config.max_deliver = self.deliveries.map(u64::from).or(config.max_deliver);
-        if self.ordered && config.max_ack_pending_per_subject != Some(1) {
+        config.max_deliver = self.deliveries.or(config.max_deliver);
+        match self.is_ordered {
             // NATS clients that read the configuration and write it back keep only the metadata.
-            config = config.max_ack_pending_per_subject(1).metadata(ORDER_KEY, "1");
+            Some(true) if config.max_ack_pending_per_subject != Some(1) => {
+                config = config.max_ack_pending_per_subject(1).metadata(ORDER_KEY, "1");
+            }
+            Some(false) => {
+                config.max_ack_pending_per_subject = None;
+                config.metadata.remove(ORDER_KEY);
+            }
+            Some(true) | None => {}
         }
         if let Some(sync) = &self.sync {
             config = config.metadata(SYNC_KEY, sync);
         }
         config
     }
+}
+
+/// Returns the duplicate window that the home chooses for a stream with subjects.
+fn usual_window(config: &StreamConfig) -> Duration {
+    let longest = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
+    longest.min(Duration::from_nanos(DUPLICATE_WINDOW_NS_DEFAULT))
+}
+
+fn schedule_subject(stream: &str) -> String {
+    format!("{}.>", schedules_of(stream))
+}
+
+/// Returns the subjects of a stream besides that of its schedules, which it gets by itself.
+pub(crate) fn own_subjects(stream: &StreamConfig) -> impl Iterator<Item = &String> {
+    let schedules = schedule_subject(&stream.name);
+    stream.subjects.iter().filter(move |subject| **subject != schedules)
+}
+
+/// Returns true if two texts are subjects that take a common name.
+pub(crate) fn collide(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).ok());
+    one.zip(other).is_some_and(|(one, other)| subjects_collide(&one, &other))
+}
+
+/// Returns true if a filter matches all names of a subject.
+pub(crate) fn covers(filter: &str, subject: &str) -> bool {
+    let [filter, subject] = [filter, subject].map(|text| RawFilter::parse(text.as_bytes()).ok());
+    filter.zip(subject).is_some_and(|(filter, subject)| filter.covers(&subject))
 }
 
 /// Returns the configuration of a new consumer before the user's settings.
@@ -210,8 +300,7 @@ pub(crate) fn consumer_defaults(stream: &StreamConfig, name: &str) -> ConsumerCo
     if at_sites::own_sources(stream).next().is_some() {
         return defaults;
     }
-    let schedules = format!("{}.>", schedules_of(&stream.name));
-    defaults.filter_subjects(stream.subjects.iter().filter(|one| **one != schedules))
+    defaults.filter_subjects(own_subjects(stream))
 }
 
 /// Returns the stream that takes the dead letters of a consumer. A log keeps them in place, because a redriven copy would reach its other

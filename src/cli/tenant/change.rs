@@ -1,5 +1,5 @@
-//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. An apply that has stopped can be
-//! repeated.
+//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. A dry run is the first of
+//! these parts. An apply that has stopped can be repeated.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -15,8 +15,9 @@ use serde_json::json;
 
 use super::declared::Declared;
 use super::desk::Desk;
+use super::requests::Way;
 use super::steps::Steps;
-use super::{cautions, streams};
+use super::{cautions, requests, streams};
 use crate::clients::warn_of_confinement;
 use crate::connect::connect;
 use crate::control::WaitArgs;
@@ -24,7 +25,7 @@ use crate::failure::with_hint;
 use crate::input::{agrees, is_interactive, read_plan_text};
 use crate::output::{self, complain, escape, note};
 use crate::reach::{self, Reporter};
-use crate::stream::{Home, at_sites};
+use crate::stream::{Home, at_sites, copies};
 
 /// Time in which new rules usually reach a home that is not the controller. Only then does it know who has lost rights.
 const RULES_DELAY: Duration = Duration::from_millis(300);
@@ -58,9 +59,15 @@ impl Change<'_> {
         for warning in &part.warnings {
             complain("warning", &warning.to_string());
         }
+        if !part.is_given && declared.is_empty() {
+            let error = anyhow!("{}: the file states nothing", file.display());
+            return Err(with_hint(
+                error,
+                "nothing was changed; to end all rules, write the line: unlisted = \"allow\"",
+            ));
+        }
         // A file with nothing but streams leaves the rules alone, and needs no administrator.
-        let has_rules = part.is_given || declared.is_empty();
-        let desk = if has_rules { Some(Desk::open(self.options.clone(), self.timeout).await?) } else { None };
+        let desk = if part.is_given { Some(Desk::open(self.options.clone(), self.timeout).await?) } else { None };
         let client = if declared.is_empty() { None } else { Some(connect(self.options.clone()).await?) };
         let home = client.map(|client| Home::new(client, self.timeout, self.json));
         let result = async {
@@ -100,19 +107,38 @@ impl Change<'_> {
         Ok(Rules { desk, file, held, lines })
     }
 
+    /// Returns the steps for the streams, and the way to send them. Fails if the home or the re-signer would refuse a part of the file.
+    async fn check(
+        &self,
+        rules: Option<&Rules<'_>>,
+        home: Option<&Home>,
+        declared: &Declared,
+    ) -> anyhow::Result<(Steps, Way)> {
+        let (mut steps, mut way) = (Steps::default(), Way::Together);
+        if let Some(home) = home {
+            let held = streams::read(home, Some(declared)).await?;
+            steps = Steps::between(&held, declared);
+            if !steps.mistakes.is_empty() {
+                return Err(ConfigErrors::sorted(steps.mistakes).into());
+            }
+            way = requests::check(home, &held, &steps, self.mode != Mode::Diff).await?;
+        }
+        // Where the rules are the only change, the apply checks them by itself.
+        let needs_check = self.mode == Mode::DryRun || (self.mode != Mode::Diff && !steps.steps.is_empty());
+        if let Some(rules) = rules.filter(|rules| needs_check && !rules.lines.is_empty()) {
+            rules.desk.check(rules.file.part.clone()).await?;
+        }
+        steps.warnings.iter().for_each(|warning| complain("warning", &escape(warning.as_bytes())));
+        Ok((steps, way))
+    }
+
     async fn change(
         &self,
         rules: Option<Rules<'_>>,
         home: Option<&Home>,
         declared: &Declared,
     ) -> anyhow::Result<ExitCode> {
-        let steps = match home {
-            Some(home) => Steps::between(&streams::read(home, Some(declared)).await?, declared),
-            None => Steps::default(),
-        };
-        if !steps.mistakes.is_empty() {
-            return Err(ConfigErrors::sorted(steps.mistakes).into());
-        }
+        let (steps, way) = self.check(rules.as_ref(), home, declared).await?;
         let mut lines: Vec<_> =
             steps.steps.iter().flat_map(|step| &step.lines).map(|line| escape(line.as_bytes())).collect();
         lines.extend(rules.iter().flat_map(|rules| rules.lines.clone()));
@@ -140,10 +166,13 @@ impl Change<'_> {
             None
         };
         if let Some(home) = home {
-            take_steps(home, &steps).await?;
+            requests::make(home, &steps.steps, &way).await?;
+            for stream in &steps.copies {
+                copies::warn_of_origins(home, stream).await;
+            }
         }
         let version = match rules {
-            Some(rules) => Some(rules.apply(!steps.steps.is_empty()).await?),
+            Some(rules) => Some(rules.apply(&steps).await?),
             None => None,
         };
         let lacking = match home {
@@ -169,7 +198,14 @@ impl Change<'_> {
             tokio::time::sleep(RULES_DELAY).await;
         }
         let lacking = at_sites::await_sites(home, streams, self.wait.wait, true).await;
-        lacking.context("the changes are made, but the state of the sites is not known")
+        match lacking.context("the changes are made, but the state of the sites is not known") {
+            // The new rules may have ended this client's right to ask.
+            Err(error) if self.wait.wait.is_none() => {
+                complain("warning", &format!("{error:#}"));
+                Ok(Vec::new())
+            }
+            lacking => lacking,
+        }
     }
 
     fn print(
@@ -199,15 +235,15 @@ impl Change<'_> {
 
 impl Rules<'_> {
     /// Returns the version of the bundle afterwards.
-    async fn apply(self, has_changed_streams: bool) -> anyhow::Result<u64> {
+    async fn apply(self, steps: &Steps) -> anyhow::Result<u64> {
         let Self { desk, file: PartFile { base, part, .. }, held, lines } = self;
         if lines.is_empty() {
             return Ok(held.version);
         }
         let checks_fleets = part.has_fleet_rules() && part.rules != held.part.rules;
         let answer = desk.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await;
-        if answer.is_err() && has_changed_streams {
-            complain("note", "the streams are changed; run the same command again for the rules");
+        if answer.is_err() && !steps.steps.is_empty() {
+            requests::tell_done(steps.steps.iter());
         }
         let version = answer?.version;
         if checks_fleets {
@@ -247,18 +283,4 @@ fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
         return Ok(());
     }
     Err(with_hint(anyhow!("nothing was changed"), "pass --yes to go on"))
-}
-
-async fn take_steps(home: &Home, steps: &Steps) -> anyhow::Result<()> {
-    for (index, step) in steps.steps.iter().enumerate() {
-        let result = streams::take(home, step).await;
-        if result.is_err() && index > 0 {
-            for line in steps.steps.iter().take(index).flat_map(|step| &step.lines) {
-                complain("note", &format!("done: {line}"));
-            }
-            complain("note", "the rest is not changed; remove the cause, and run the same command again");
-        }
-        result?;
-    }
-    Ok(())
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use glocal_client::{Client, ConnectOptions, Identity, Publish, RequestError};
-use glocal_core::access::bundle::{FLEETS, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantRequest};
+use glocal_core::access::bundle::{
+    FLEETS, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest,
+};
 use glocal_core::name::{Class, TenantId};
 use glocal_engine::inquiry::Question;
 use glocal_engine::inquiry::reach::Reach;
@@ -14,7 +16,7 @@ use glocal_wire::bundle::{SignedRequest, decode_answer};
 use crate::connect::connect;
 use crate::failure::{may_have_arrived, outcome_unknown, with_hint};
 use crate::inquire::Inquirer;
-use crate::output::escape;
+use crate::output::{complain, escape};
 use crate::usage;
 
 /// Connection to the *re-signer*, the broker that signs administrators' changes into the fabric's rules.
@@ -88,7 +90,28 @@ impl Desk {
 
     /// Sends a signed request to the re-signer.
     pub(super) async fn ask(&self, change: Option<TenantChange>) -> anyhow::Result<TenantAnswer> {
-        let is_change = change.is_some();
+        self.exchange(change).await?.map_err(|refusal| refused(&refusal))
+    }
+
+    /// Fails if the re-signer would refuse these rules now. Changes nothing.
+    pub(super) async fn check(&self, part: TenantPart) -> anyhow::Result<()> {
+        match self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await? {
+            Ok(_) => {}
+            // A refusal crosses the wire as a text. Releases before 0.9.0 answer with this one, because no section has that base.
+            Err(refusal) if refusal == TenantRefusal::Outdated.to_string() => {
+                complain(
+                    "note",
+                    "the broker that signs the rules has a release before 0.9.0, and checks them only in the apply",
+                );
+            }
+            Err(refusal) => return Err(refused(&refusal)),
+        }
+        Ok(())
+    }
+
+    /// Returns the re-signer's answer, or its refusal.
+    async fn exchange(&self, change: Option<TenantChange>) -> anyhow::Result<Result<TenantAnswer, String>> {
+        let is_change = change.as_ref().is_some_and(|change| !change.is_check());
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
         let answer = match &self.way {
@@ -108,8 +131,12 @@ impl Desk {
                 }
             }
         };
-        answer.map_err(|refusal| anyhow::anyhow!("refused: {}", escape(refusal.as_bytes())))
+        Ok(answer)
     }
+}
+
+fn refused(refusal: &str) -> anyhow::Error {
+    anyhow::anyhow!("refused: {}", escape(refusal.as_bytes()))
 }
 
 fn advised(error: RequestError, is_change: bool) -> anyhow::Error {

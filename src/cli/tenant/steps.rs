@@ -1,20 +1,18 @@
-//! Compares the streams, buckets and consumers of a tenant's file with those of the home, and returns the steps between them. It does no
-//! I/O, so a dry run shows the very steps that an apply takes.
+//! Compares the streams, buckets and consumers of a tenant's file with those of the home, and returns the requests that lead from one to the
+//! other. It does no I/O, and checks nothing that the home checks, see [`super::requests`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use glocal_client::{BucketConfig, BucketInfo, BucketKind, ConsumerConfig, Retention, StreamConfig};
-use glocal_core::jetstream::ORDER_KEY;
-use glocal_core::limits::DUPLICATE_WINDOW_NS_MAX;
-use glocal_core::name::RawFilter;
+use glocal_client::{BucketInfo, ConsumerConfig, Retention, StreamConfig};
+use glocal_fabric::words::some;
 use glocal_settings::Problem;
-use glocal_settings::units::exact_size;
+use serde_json::{Value, json};
 
-use super::declared::{Bucket, Consumer, Declared, Entry};
-use super::keys::{self, Keys};
-use crate::stream::at_sites;
-use crate::stream::settings::{Given, collide, consumer_defaults, dead_letter_stream};
+use super::declared::{Consumer, Declared, Entry};
+use crate::bucket::settings::{Bucket, updated};
+use crate::stream::settings::{Given, Reader, collide, consumer_defaults, covers, dead_letter_stream, own_subjects};
+use crate::stream::table::{Keys, Settings};
+use crate::stream::{at_sites, grows_unseen};
 
 /// What the home has.
 #[derive(Debug, Default)]
@@ -24,26 +22,24 @@ pub(super) struct Held {
     pub(super) buckets: BTreeMap<String, BucketInfo>,
     /// Consumers by stream and name.
     pub(super) consumers: BTreeMap<(String, String), ConsumerConfig>,
-    pub(super) quota_bytes: u64,
-    pub(super) streams_max: u64,
+    /// Answer to `USAGE`.
+    pub(super) usage: Value,
 }
 
-/// One request, or two for a bucket.
+/// One request of the JetStream API.
 #[derive(Debug)]
 pub(super) struct Step {
-    pub(super) action: Action,
-    pub(super) exists: bool,
+    /// Its subject after `$JS.API.`.
+    pub(super) request: String,
+    pub(super) body: Value,
+    /// Kind and name of the thing that it changes.
+    pub(super) title: String,
+    /// Place of its table in the file.
+    pub(super) place: Problem,
     /// Differences, in the form of `glocal tenant diff`.
     pub(super) lines: Vec<String>,
     /// Changes that can delete messages, or leave some unstored.
     pub(super) losses: Vec<String>,
-}
-
-#[derive(Debug)]
-pub(super) enum Action {
-    Stream(Box<StreamConfig>),
-    Bucket { kind: BucketKind, name: String, config: BucketConfig, mark: Option<bool> },
-    Consumer { stream: String, config: Box<ConsumerConfig> },
 }
 
 /// The steps of a file.
@@ -52,204 +48,231 @@ pub(super) struct Steps {
     pub(super) steps: Vec<Step>,
     /// Streams of the file that are at every site afterwards.
     pub(super) marked: Vec<String>,
+    /// Streams that get new origins of their own.
+    pub(super) copies: Vec<String>,
+    /// Stores that the origins of the changed streams name.
+    pub(super) stores: BTreeSet<String>,
+    pub(super) warnings: Vec<String>,
+    /// Tables for which there is no request.
     pub(super) mistakes: Vec<Problem>,
+    /// All streams and consumers afterwards.
+    streams: BTreeMap<String, StreamConfig>,
+    consumers: BTreeMap<(String, String), ConsumerConfig>,
+}
+
+impl Held {
+    /// Returns true if the home knows sets of changes.
+    pub(super) fn takes_sets(&self) -> bool {
+        self.usage.get("changes") == Some(&Value::Bool(true))
+    }
 }
 
 impl Steps {
     pub(super) fn between(held: &Held, declared: &Declared) -> Self {
-        let mut steps = Self::default();
-        let mut streams = held.streams.clone();
-        for entry in &declared.streams {
-            let config = steps.add_stream(held, entry);
-            streams.insert(entry.name.clone(), config);
-        }
-        // A subject can move from one stream to another.
-        steps.steps.sort_by_key(|step| step.losses.is_empty());
-        for entry in &declared.streams {
-            steps.check_overlaps(&streams, entry);
-        }
-        for entry in &declared.buckets {
-            steps.add_bucket(held, entry);
-        }
-        for entry in &declared.consumers {
-            steps.add_consumer(held, &mut streams, entry);
-        }
-        let is_new_stream = |step: &&Step| !step.exists && !matches!(step.action, Action::Consumer { .. });
-        let added = steps.steps.iter().filter(is_new_stream).count();
-        let last =
-            declared.streams.last().map(|entry| &entry.place).or(declared.buckets.last().map(|entry| &entry.place));
-        if let Some(place) = last.filter(|_| added > 0 && (held.streams.len() + added) as u64 > held.streams_max) {
-            steps.refuse(place, format!("the tenant may have only {} streams and buckets", held.streams_max));
-        }
+        let mut steps = Self { streams: held.streams.clone(), consumers: held.consumers.clone(), ..Self::default() };
+        declared.streams.iter().for_each(|entry| steps.add_stream(held, entry));
+        declared.buckets.iter().for_each(|entry| steps.add_bucket(held, entry));
+        declared.consumers.iter().for_each(|entry| steps.add_consumer(held, entry));
+        declared.streams.iter().for_each(|entry| steps.warn_of_unread(held, declared, &entry.name));
         steps
     }
 
-    fn refuse(&mut self, place: &Problem, text: impl Into<String>) {
-        self.mistakes.push(Problem::new(place.place.clone(), place.path.clone(), text));
-    }
-
-    fn push(&mut self, title: &str, old: Option<&Keys>, new: &Keys, action: Action, losses: Vec<String>) {
-        let lines = keys::differences(title, old, new);
-        if !lines.is_empty() {
-            let losses = losses.into_iter().map(|loss| format!("{title}: {loss}")).collect();
-            self.steps.push(Step { action, exists: old.is_some(), lines, losses });
-        }
-    }
-
-    /// Returns the configuration afterwards.
-    fn add_stream(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Given>) -> StreamConfig {
+    fn add_stream(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Given>) {
         let old = held.streams.get(name);
         let mut config = old.cloned().unwrap_or_else(|| settings.defaults(name));
         settings.apply(&mut config, true);
-        settings.limits.fit_window(&mut config);
-        if name.starts_with("KV_") || name.starts_with("OBJ_") {
-            self.refuse(place, "this is the name of a bucket's stream; write a [[bucket]]");
+        // A copy that now takes publishes gets the subjects of a new stream.
+        let is_copy = config.mirror.is_some() || !(config.sources.is_empty() || at_sites::is_marked(&config));
+        if config.subjects.is_empty() && !is_copy {
+            config = config.subjects(Given::default().defaults(name).subjects).allow_msg_schedules(true);
         }
-        if let Some(mistake) = stream_mistake(old, &config) {
-            self.refuse(place, mistake);
+        settings.limits.fit_window(old, &mut config);
+
+        let title = format!("stream {name}");
+        let lines = differences(&title, old.map(Given::keys), &Given::keys(&config));
+        if !lines.is_empty() && grows_unseen(&config) {
+            let risk = "has no limit, and at the tenant's quota all streams and buckets refuse messages";
+            self.warnings.push(format!("{title} {risk}; set max_bytes"));
         }
-        self.check_quota(held, place, old.and_then(|old| old.max_bytes), config.max_bytes);
-        self.marked.extend(at_sites::is_marked(&config).then(|| name.clone()));
+        if settings.copies() && old.is_none_or(|old| (&old.sources, &old.mirror) != (&config.sources, &config.mirror)) {
+            self.copies.push(name.clone());
+        }
         let losses = old.map(|old| stream_losses(old, &config)).unwrap_or_default();
-        let (before, after) = (old.map(keys::of_stream), keys::of_stream(&config));
-        self.push(&format!("stream {name}"), before.as_ref(), &after, Action::Stream(Box::new(config.clone())), losses);
-        config
-    }
-
-    fn check_quota(&mut self, held: &Held, place: &Problem, old_bytes: Option<u64>, bytes: Option<u64>) {
-        if bytes > Some(held.quota_bytes).max(old_bytes) {
-            let quota = exact_size(held.quota_bytes);
-            self.refuse(
-                place,
-                format!("max_bytes is above the tenant's quota of {quota}; lower it, or ask the operator"),
-            );
-        }
-    }
-
-    fn check_overlaps(&mut self, streams: &BTreeMap<String, StreamConfig>, entry: &Entry<Given>) {
-        let own = streams.get(&entry.name).map_or(&[][..], |config| &config.subjects);
-        for (index, subject) in own.iter().enumerate() {
-            let beside = own.iter().take(index).map(|other| (&entry.name, other));
-            let others = streams.iter().filter(|(name, _)| **name != entry.name);
-            let mut all =
-                beside.chain(others.flat_map(|(name, config)| config.subjects.iter().map(move |one| (name, one))));
-            if let Some((name, other)) = all.find(|(_, other)| collide(subject, other)) {
-                return self.refuse(&entry.place, format!("'{subject}' overlaps '{other}' of the stream {name}"));
-            }
-        }
+        self.put_stream(config, title, place, lines, losses);
     }
 
     fn add_bucket(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Bucket>) {
-        let Bucket { kind, config, at_sites: mark } = settings;
-        let stream = format!("{}_{name}", if *kind == BucketKind::KeyValue { "KV" } else { "OBJ" });
-        let old = held.buckets.get(&stream).map(|info| &info.config);
-        if old.is_none() && held.streams.contains_key(&stream) {
-            self.refuse(place, format!("the stream {stream} exists, and is no bucket"));
+        let Bucket { kind, config: given, at_sites: mark } = settings;
+        let stream = held.streams.get(&kind.stream(name));
+        let old = held.buckets.get(&kind.stream(name)).map(|info| &info.config);
+        if old.is_none() && stream.is_some() {
+            return self.refuse(place, format!("the stream {} exists, and is no bucket", kind.stream(name)));
         }
-        if [config.ttl].iter().flatten().any(is_too_short) {
-            self.refuse(place, "ttl needs at least 100ms");
-        }
-        self.check_quota(held, place, old.and_then(|old| old.max_bytes), config.max_bytes);
-        let was_marked = held.streams.get(&stream).is_some_and(at_sites::is_marked);
-        let is_marked = mark.unwrap_or(was_marked);
-        self.marked.extend(is_marked.then_some(stream));
-
-        let before = old.cloned().unwrap_or_default();
-        let after = BucketConfig {
-            description: config.description.clone().or(before.description.clone()),
-            ttl: config.ttl.or(before.ttl),
-            max_bytes: config.max_bytes.or(before.max_bytes),
-            history: config.history.or(before.history),
-            max_value_bytes: config.max_value_bytes.or(before.max_value_bytes),
-            marker_ttl: config.marker_ttl.or(before.marker_ttl),
+        let mut config = match given.stream_config(*kind, name, stream) {
+            Ok(config) => config,
+            Err(error) => return self.refuse(place, error.to_string()),
         };
-        let lowered = [
-            ("ttl", is_lowered(before.ttl, after.ttl)),
-            ("max_bytes", is_lowered(before.max_bytes, after.max_bytes)),
-            ("history", is_lowered(before.history, after.history)),
-        ];
-        let losses = old.map(|_| lower_limits(lowered)).unwrap_or_default();
-        let mark = (is_marked != was_marked).then_some(is_marked);
-        let action = Action::Bucket { kind: *kind, name: name.clone(), config: config.clone(), mark };
-        let before = old.map(|old| keys::of_bucket(*kind, old, was_marked));
-        self.push(
-            &format!("bucket {name}"),
-            before.as_ref(),
-            &keys::of_bucket(*kind, &after, is_marked),
-            action,
-            losses,
-        );
+        let was_marked = stream.is_some_and(at_sites::is_marked);
+        let is_marked = mark.unwrap_or(was_marked);
+        at_sites::set_mark(&mut config, is_marked);
+
+        let after = updated(&old.cloned().unwrap_or_default(), given);
+        let losses = old.map(|old| {
+            lower_limits([
+                ("ttl", is_lowered(old.ttl, after.ttl)),
+                ("max_bytes", is_lowered(old.max_bytes, after.max_bytes)),
+                ("history", is_lowered(old.history, after.history)),
+            ])
+        });
+        let keys = |config, is_marked| Bucket::keys(&Bucket { kind: *kind, config, at_sites: Some(is_marked) });
+        let title = format!("bucket {name}");
+        let lines = differences(&title, old.map(|old| keys(old.clone(), was_marked)), &keys(after, is_marked));
+        self.put_stream(config, title, place, lines, losses.unwrap_or_default());
     }
 
-    fn add_consumer(&mut self, held: &Held, streams: &mut BTreeMap<String, StreamConfig>, entry: &Entry<Consumer>) {
-        let Entry { name, settings: Consumer { stream, reader, is_unordered }, place } = entry;
-        let Some(of) = streams.get(stream).cloned() else {
+    fn put_stream(
+        &mut self,
+        config: StreamConfig,
+        title: String,
+        place: &Problem,
+        lines: Vec<String>,
+        losses: Vec<String>,
+    ) {
+        let name = config.name.clone();
+        self.marked.extend(at_sites::is_marked(&config).then(|| name.clone()));
+        if lines.is_empty() {
+            return;
+        }
+        let origins = config.sources.iter().chain(&config.mirror);
+        self.stores.extend(origins.filter_map(|origin| origin.site_name()).map(str::to_owned));
+        let body = json!(config);
+        let action = if self.streams.insert(name.clone(), config).is_some() { "UPDATE" } else { "CREATE" };
+        self.push(Step {
+            request: format!("STREAM.{action}.{name}"),
+            body,
+            title,
+            place: place.clone(),
+            lines,
+            losses,
+        });
+    }
+
+    fn add_consumer(&mut self, held: &Held, entry: &Entry<Consumer>) {
+        let Entry { name, settings: Consumer { stream, reader }, place } = entry;
+        let Some(of) = self.streams.get(stream).cloned() else {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
         };
         let old = held.consumers.get(&(stream.clone(), name.clone()));
         let mut defaults = consumer_defaults(&of, name);
         if let Some(dead) = dead_letter_stream(&of, old) {
-            if !streams.contains_key(&dead) {
+            if !self.streams.contains_key(&dead) {
                 let config = StreamConfig::new(&dead).subjects([&dead]);
-                let after = keys::of_stream(&config);
-                self.push(
-                    &format!("stream {dead}"),
-                    None,
-                    &after,
-                    Action::Stream(Box::new(config.clone())),
-                    Vec::new(),
-                );
-                streams.insert(dead.clone(), config);
+                let title = format!("stream {dead}");
+                let lines = differences(&title, None, &Given::keys(&config));
+                self.put_stream(config, title, place, lines, Vec::new());
             }
             defaults = defaults.dead_letter(dead);
         }
-        let mut config = reader.apply(old.cloned().unwrap_or(defaults));
-        if *is_unordered {
-            config.max_ack_pending_per_subject = None;
-            config.metadata.remove(ORDER_KEY);
-        }
-        if config.max_deliver.is_some_and(|max| max < config.backoff.len() as u64) {
-            self.refuse(place, "deliveries must be at least the number of leases");
-        }
-        let has_other_inputs = at_sites::own_sources(&of).next().is_some() || of.mirror.is_some() || old.is_some();
-        let is_outside =
-            |filter: &&String| !has_other_inputs && !of.subjects.iter().any(|subject| collide(subject, filter));
-        if let Some(filter) = reader.filter.iter().find(is_outside) {
-            self.refuse(place, format!("'{filter}' matches no subject of the stream {stream}"));
-        }
+        let config = match old {
+            Some(old) if reader.filter.is_empty() => reader.apply(following(old, &of, held.takes_sets())),
+            Some(old) => reader.apply(old.clone()),
+            None => reader.apply(defaults),
+        };
+
+        let title = format!("consumer {stream}/{name}");
+        let lines = differences(&title, old.map(Reader::keys), &Reader::keys(&config));
         // Such a stream deletes the messages that no consumer wants any more.
-        let narrows = of.retention == Retention::Interest && old.is_some_and(|old| !old.filters().eq(config.filters()));
+        let narrows = of.retention == Retention::Interest && old.is_some_and(|old| !reads_all(&config, old.filters()));
         let losses =
             Vec::from_iter(narrows.then(|| "other subjects can delete the messages that wait for it".to_owned()));
-        let (before, after) = (old.map(keys::of_consumer), keys::of_consumer(&config));
-        let action = Action::Consumer { stream: stream.clone(), config: Box::new(config) };
-        self.push(&format!("consumer {stream}/{name}"), before.as_ref(), &after, action, losses);
+        let action = if old.is_some() { "update" } else { "create" };
+        let body = json!({ "stream_name": stream, "config": config, "action": action });
+        self.consumers.insert((stream.clone(), name.clone()), config);
+        if !lines.is_empty() {
+            let request = format!("CONSUMER.CREATE.{stream}.{name}");
+            self.push(Step { request, body, title, place: place.clone(), lines, losses });
+        }
+    }
+
+    /// Warns of the subjects of a queue that no worker gets, and of the consumers that miss the new subjects of a log.
+    fn warn_of_unread(&mut self, held: &Held, declared: &Declared, stream: &str) {
+        let Some(config) = self.streams.get(stream) else { return };
+        let consumers = || self.consumers.iter().filter(|((of, _), _)| of == stream).map(|(_, consumer)| consumer);
+        if config.retention == Retention::WorkQueue {
+            let is_unread = |subject: &&String| consumers().all(|consumer| misses(consumer, subject));
+            let unread = some(own_subjects(config).filter(is_unread));
+            if !unread.is_empty() && consumers().next().is_some() {
+                self.warnings.push(format!("no consumer of the queue {stream} takes the jobs of {unread}"));
+            }
+            return;
+        }
+        let Some(old) = held.streams.get(stream) else { return };
+        let added = || own_subjects(config).filter(|subject| !old.subjects.contains(subject));
+        let is_declared =
+            |name: &str| declared.consumers.iter().any(|one| one.settings.stream == stream && one.name == name);
+        let others = consumers().filter(|consumer| !consumer.durable_name.is_empty() && !is_declared(&consumer.name));
+        let behind = some(others.filter(|consumer| added().any(|one| misses(consumer, one))).map(|one| &one.name));
+        if !behind.is_empty() {
+            self.warnings.push(format!(
+                "these consumers of {stream} are not in the file, and keep their own subjects: {behind}"
+            ));
+        }
+    }
+
+    fn push(&mut self, step: Step) {
+        let losses = step.losses.iter().map(|loss| format!("{}: {loss}", step.title)).collect();
+        self.steps.push(Step { losses, ..step });
+    }
+
+    fn refuse(&mut self, place: &Problem, text: String) {
+        self.mistakes.push(Problem::new(place.place.clone(), place.path.clone(), text));
     }
 }
 
-fn is_too_short(period: &Duration) -> bool {
-    !period.is_zero() && *period < Duration::from_millis(100)
+/// Returns a consumer that reads all subjects of its stream, as a new one without subjects of its own does. With `keeps_former`, it also
+/// keeps the subjects that the stream has lost, because their messages may still wait.
+fn following(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
+    // The source that a former `at_sites` has left brings no other subjects.
+    let is_namesake = |source: &glocal_client::Source| source.name == stream.name && source.site_name() == Some("*");
+    if stream.subjects.is_empty() || !stream.sources.iter().all(is_namesake) {
+        return old.clone().filter_subjects(Vec::<String>::new());
+    }
+    let wanted = || own_subjects(stream).map(String::as_str);
+    let former: Vec<_> =
+        old.filters().filter(|filter| !stream.subjects.iter().any(|one| collide(one, filter))).collect();
+    if reads_all(old, wanted()) && (keeps_former || former.is_empty()) {
+        return old.clone();
+    }
+    old.clone().filter_subjects(wanted().chain(former.into_iter().filter(|_| keeps_former)))
 }
 
-/// Returns the reason for which the home would refuse a stream.
-fn stream_mistake(old: Option<&StreamConfig>, new: &StreamConfig) -> Option<&'static str> {
-    let is_queue = |config: &StreamConfig| config.retention == Retention::WorkQueue;
-    let age = new.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
-    Some(if old.is_some_and(|old| is_queue(old) != is_queue(new)) {
-        "a stream cannot become a queue, or stop being one; choose another name"
-    } else if old.is_some_and(|old| new.mirror.is_some() && old.mirror != new.mirror) {
-        "a mirror keeps its origin; choose another name"
-    } else if new.max_age.iter().chain(&new.duplicate_window).any(is_too_short) {
-        "max_age and duplicate_window need at least 100ms"
-    } else if new.duplicate_window > Some(age.min(Duration::from_nanos(DUPLICATE_WINDOW_NS_MAX))) {
-        "duplicate_window may exceed neither max_age nor 24h"
-    } else if at_sites::is_marked(new) && (new.subjects.is_empty() || new.sources.is_empty()) {
-        "a stream at every site needs subjects or topics, and cannot have 'sources = []'"
-    } else if new.subjects.iter().any(|subject| subject == ">") {
-        "'>' cannot be stored; '*' and '*.>' take all names"
-    } else {
-        return None;
-    })
+/// Returns true if a consumer gets all messages of these subjects.
+pub(super) fn reads_all<'s>(consumer: &ConsumerConfig, mut subjects: impl Iterator<Item = &'s str>) -> bool {
+    consumer.filters().next().is_none() || subjects.all(|subject| consumer.filters().any(|one| covers(one, subject)))
+}
+
+/// Returns true if a consumer gets no message of a subject.
+fn misses(consumer: &ConsumerConfig, subject: &str) -> bool {
+    consumer.filters().next().is_some() && !consumer.filters().any(|filter| collide(filter, subject))
+}
+
+/// Returns the lines of a table's keys that have a value.
+pub(super) fn lines(keys: &Keys) -> impl Iterator<Item = String> {
+    keys.iter().filter_map(|(key, value)| Some(format!("{key} = {}", value.as_ref()?)))
+}
+
+/// Returns one line for a new thing, or one for each key that differs.
+fn differences(title: &str, old: Option<Keys>, new: &Keys) -> Vec<String> {
+    let Some(old) = old else {
+        let settings = lines(new).collect::<Vec<_>>().join(", ");
+        return vec![if settings.is_empty() { format!("+ {title}") } else { format!("+ {title}: {settings}") }];
+    };
+    let changed = old.iter().zip(new).filter(|(old, new)| old != new);
+    let lines = changed.map(|((key, from), (_, to))| {
+        let [from, to] = [from, to].map(|value| value.as_deref().unwrap_or("not set"));
+        format!("~ {title}: {key}: {from} -> {to}")
+    });
+    lines.collect()
 }
 
 /// Returns true if a limit is new or lower. Zero stands for none.
@@ -272,10 +295,8 @@ fn stream_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
         ("max_bytes", is_lowered(old.max_bytes, new.max_bytes)),
         ("max_messages", is_lowered(old.max_msgs, new.max_msgs)),
     ]);
-    let filter = |text: &String| RawFilter::parse(text.as_bytes()).ok();
-    let kept: Vec<_> = new.subjects.iter().filter_map(filter).collect();
-    let removed = old.subjects.iter().filter_map(filter).filter(|subject| !kept.iter().any(|one| one.covers(subject)));
-    losses.extend(removed.map(|subject| format!("'{subject}' is no longer stored")));
+    let removed = old.subjects.iter().filter(|subject| !new.subjects.iter().any(|one| covers(one, subject)));
+    losses.extend(removed.map(|subject| format!("'{subject}' is no longer stored in it")));
     let sources: BTreeSet<_> = new.sources.iter().map(ToString::to_string).collect();
     let ended = old.sources.iter().filter(|source| !sources.contains(&source.to_string()));
     losses.extend(ended.map(|source| format!("{source} is no longer collected")));

@@ -1,19 +1,20 @@
-//! Reads and changes the home's streams, buckets and consumers for `glocal tenant`.
+//! Reads the home's streams, buckets and consumers for `glocal tenant`, and writes them as tables of its file.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use glocal_client::{BucketKind, ConsumerConfig};
+use glocal_client::{BucketKind, ConsumerConfig, StreamConfig};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_fabric::words::quoted;
 use serde_json::Value;
 
-use super::declared::Declared;
-use super::keys::{self, Keys};
-use super::steps::{Action, Held, Step};
+use super::declared::{Declared, is_of_bucket};
+use super::steps::{Held, lines, reads_all};
 use crate::bucket::Buckets;
+use crate::bucket::settings::Bucket;
 use crate::output::complain;
-use crate::stream::{Home, at_sites, grows_unseen};
+use crate::stream::settings::{Given, Reader, collide, own_subjects};
+use crate::stream::table::{Keys, Settings};
+use crate::stream::{Home, at_sites};
 
 /// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home can follow the file.
 pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<Held> {
@@ -25,16 +26,16 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     if marks.flatten().any(|is_marked| is_marked) {
         at_sites::check_store(home, &usage)?;
     }
-    let limit = |key: &str| usage.pointer(&format!("/limits/{key}")).and_then(Value::as_u64).unwrap_or(u64::MAX);
-    let mut held = Held { quota_bytes: limit("bytes"), streams_max: limit("streams"), ..Held::default() };
+    let mut held = Held { usage, ..Held::default() };
 
-    let streams = home.repeat("streams", || home.streams.list_streams()).await?;
-    let wanted =
-        declared.map(|declared| BTreeSet::from_iter(declared.consumers.iter().map(|entry| &entry.settings.stream)));
-    for info in streams {
+    for info in home.repeat("streams", || home.streams.list_streams()).await? {
         let name = info.config.name.clone();
-        if info.state.consumer_count > 0 && wanted.as_ref().is_none_or(|wanted| wanted.contains(&name)) {
-            let consumers = home.repeat(&name, || home.streams.list_consumers(&name)).await?;
+        let is_needed = declared.is_none_or(|file| file.consumers.iter().any(|entry| entry.settings.stream == name));
+        let is_declared = declared.is_some_and(|file| file.streams.iter().any(|entry| entry.name == name));
+        if info.state.consumer_count > 0 && (is_needed || is_declared) {
+            let consumers = home.repeat(&name, || home.streams.list_consumers(&name)).await;
+            // Other consumers only improve a warning, so a client without the right to list them goes on.
+            let consumers = if is_needed { consumers? } else { consumers.unwrap_or_default() };
             held.consumers.extend(consumers.into_iter().map(|one| ((name.clone(), one.name), one.config)));
         }
         held.streams.insert(name, info.config);
@@ -47,76 +48,43 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     Ok(held)
 }
 
-/// Sends the requests of one step.
-pub(super) async fn take(home: &Home, step: &Step) -> anyhow::Result<()> {
-    let streams = &home.streams;
-    match &step.action {
-        Action::Stream(config) => {
-            let answer =
-                if step.exists { streams.update_stream(config).await } else { streams.create_stream(config).await };
-            let info = answer.map_err(|error| home.advised(&format!("stream {}", config.name), error))?;
-            if step.exists
-                && info.state.consumer_count > 0
-                && step.lines.iter().any(|line| line.contains(": subjects: "))
-            {
-                complain("note", &format!("the consumers of {} keep their own subjects", config.name));
-            }
-            if grows_unseen(config) {
-                let risk = "has no limit, and at the tenant's quota all streams and buckets refuse messages";
-                complain("warning", &format!("stream {} {risk}; set max_bytes", config.name));
-            }
-        }
-        Action::Bucket { kind, name, config, mark } => {
-            let answer = if step.exists {
-                streams.update_bucket(*kind, name, config).await
-            } else {
-                streams.create_bucket(*kind, name, config).await
-            };
-            let info = answer.map_err(|error| Buckets { home, kind: *kind }.advised(name, error))?;
-            if let Some(is_marked) = mark {
-                at_sites::mark_stream(home, &info.stream, *is_marked).await?;
-            }
-        }
-        Action::Consumer { stream, config } => {
-            let answer = if step.exists {
-                streams.update_consumer(stream, config).await
-            } else {
-                streams.create_consumer(stream, config).await
-            };
-            answer.map_err(|error| home.advised(&format!("consumer {stream}/{}", config.name), error))?;
-        }
-    }
-    Ok(())
-}
-
 /// Returns the tables for all that the home has and a file can declare.
 pub(super) fn render(held: &Held) -> String {
     let mut text = String::new();
     let mut push = |kind: &str, names: &[(&str, &str)], keys: &Keys| {
         let names = names.iter().map(|(key, name)| format!("{key} = {}", quoted(name)));
         // Writing to a string never fails.
-        let _ = writeln!(text, "\n[[{kind}]]\n{}", names.chain(keys::lines(keys)).collect::<Vec<_>>().join("\n"));
+        let _ = writeln!(text, "\n[[{kind}]]\n{}", names.chain(lines(keys)).collect::<Vec<_>>().join("\n"));
     };
     for (name, config) in held.streams.iter().filter(|(name, _)| *name != RETAINED_STREAM) {
         let kind = if name.starts_with("KV_") { BucketKind::KeyValue } else { BucketKind::Objects };
         match held.buckets.get(name) {
             Some(bucket) if bucket.origin.is_none() => {
-                push(
-                    "bucket",
-                    &[("name", &bucket.name)],
-                    &keys::of_bucket(kind, &bucket.config, at_sites::is_marked(config)),
-                );
+                let settings =
+                    Bucket { kind, config: bucket.config.clone(), at_sites: Some(at_sites::is_marked(config)) };
+                push("bucket", &[("name", &bucket.name)], &Bucket::keys(&settings));
             }
-            _ if name.starts_with("KV_") || name.starts_with("OBJ_") => {
+            _ if is_of_bucket(name) => {
                 complain("note", &format!("{name} is left out, because the file has no table for it"));
             }
-            _ => push("stream", &[("name", name)], &keys::of_stream(config)),
+            _ => push("stream", &[("name", name)], &Given::keys(config)),
         }
     }
     for ((stream, name), config) in held.consumers.iter().filter(|(_, config)| is_of_workers(config)) {
-        push("consumer", &[("stream", stream), ("name", name)], &keys::of_consumer(config));
+        let mut keys = Reader::keys(config);
+        if held.streams.get(stream).is_some_and(|stream| has_followed(config, stream)) {
+            keys.retain(|(key, _)| *key != "subjects");
+        }
+        push("consumer", &[("stream", stream), ("name", name)], &keys);
     }
     text
+}
+
+/// Returns true for a consumer that reads all subjects of its stream, and some former ones. A new tenant would refuse such a list.
+fn has_followed(consumer: &ConsumerConfig, stream: &StreamConfig) -> bool {
+    let is_former = |filter| !stream.subjects.iter().any(|subject| collide(subject, filter));
+    let is_plain = stream.mirror.is_none() && at_sites::own_sources(stream).next().is_none();
+    is_plain && consumer.filters().any(is_former) && reads_all(consumer, own_subjects(stream).map(String::as_str))
 }
 
 /// Returns false for a consumer that a program makes for itself: a reader, a copy or a forward.

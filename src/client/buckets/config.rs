@@ -7,7 +7,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::BucketError;
-use crate::streams::{CopyInfo, Source, StreamInfo, nanos};
+use crate::streams::{CopyInfo, Source, StreamConfig, StreamInfo, nanos};
 
 /// Contents of a bucket. Each kind has its own names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,9 @@ impl BucketKind {
         Err(BucketError::Invalid(rule))
     }
 
-    pub(super) fn stream(self, name: &str) -> String {
+    /// Returns the name of the stream of a bucket.
+    #[must_use]
+    pub fn stream(self, name: &str) -> String {
         match self {
             Self::KeyValue => format!("KV_{name}"),
             Self::Objects => format!("OBJ_{name}"),
@@ -119,6 +121,21 @@ impl BucketKind {
 }
 
 impl BucketConfig {
+    /// Returns the configuration that these settings give the stream of a bucket. `old` is that of an existing bucket.
+    ///
+    /// # Errors
+    /// [`BucketError::Invalid`].
+    pub fn stream_config(
+        &self,
+        kind: BucketKind,
+        name: &str,
+        old: Option<&StreamConfig>,
+    ) -> Result<StreamConfig, BucketError> {
+        kind.check_name(name)?;
+        let stream = self.over(kind, old.map_or_else(|| kind.default_settings(name), |old| json!(old)))?;
+        StreamConfig::deserialize(stream).map_err(|error| BucketError::Invalid(error.to_string()))
+    }
+
     /// Returns the configuration of a stream, changed by these settings.
     pub(super) fn over(&self, kind: BucketKind, mut stream: Value) -> Result<Value, BucketError> {
         self.check(kind)?;

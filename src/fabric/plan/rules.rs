@@ -4,7 +4,7 @@
 use glocal_core::access::bundle::{AgentRule, Fleet, PlaceholderError};
 use glocal_core::name::{Label, RawFilter};
 use glocal_settings::{At, Reader};
-use glocal_wire::mqtt::names::{filters_of, topic_warning};
+use glocal_wire::mqtt::names::{filters_of, space_warning, topic_warning};
 
 use super::names::{ReadName as _, label_name};
 use crate::plan::values::word;
@@ -82,6 +82,7 @@ fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilter>>> {
             if text.value.split(['/', '.']).any(|part| matches!(part, "*" | ">")) {
                 text.warn("'*' and '>' are no wildcards in a topic; write '+' and '#' between slashes, or use the key 'filter'");
             }
+            space_warning(&text.value).inspect(|warning| text.warn(warning));
             text.parse(|text| filters_of(text))?
         }
         None => {

@@ -21,6 +21,9 @@ pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> 
         return convert_list(key, at);
     }
     let directory = at.findings().directory();
+    if matches!(key.kind, Kind::Size { .. } | Kind::SizePerSecond { .. } | Kind::Duration { .. } | Kind::Rate) {
+        at.warn_of_grouping();
+    }
     let wanted = key.kind.expected();
     let convert = |raw| scalar(&key.kind, raw, directory);
     let converted = match key.kind {

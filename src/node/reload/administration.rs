@@ -84,7 +84,7 @@ impl Reloader {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;
             }
-            match held.changed(&administrator, &change, &further) {
+            match changed(held.holding.bundle(), &administrator, &change, &further) {
                 Ok(piece) => {
                     let old = held.holding.bundle().section(administrator.tenant().as_str());
                     let items = old.map(|old| differences::describe(old, &piece.section)).unwrap_or_default();
@@ -135,27 +135,25 @@ impl Reloader {
     }
 }
 
-impl Held {
-    /// Returns the changed section of the administrator's tenant. Its rules and grants must fit into an answer, so that
-    /// administrators can always read them. Their own revocations count, too, because they stay in every later bundle.
-    fn changed(
-        &self,
-        administrator: &Principal,
-        change: &TenantChange,
-        further: &[Revocation],
-    ) -> Result<Piece, String> {
-        let section = self.holding.bundle().changed(administrator, change, further, unix_now());
-        let section = section.map_err(|refusal| refusal.to_string())?;
-        let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };
-        let rules_bytes = encode_answer(&Ok(answer)).map_err(|error| error.to_string())?.len() as u64;
-        let revocation_bytes = section.administrators.revocation_bytes();
-        if rules_bytes + revocation_bytes > TENANT_PART_BYTES_MAX as u64 {
-            return Err(format!(
-                "administrators have {TENANT_PART_BYTES_MAX} bytes, but rules and grants would take {rules_bytes}, and their \
+/// Returns the changed section of the administrator's tenant. Its rules and grants must fit into an answer, so that
+/// administrators can always read them. Their own revocations count, too, because they stay in every later bundle.
+fn changed(
+    bundle: &Bundle,
+    administrator: &Principal,
+    change: &TenantChange,
+    further: &[Revocation],
+) -> Result<Piece, String> {
+    let section = bundle.changed(administrator, change, further, unix_now());
+    let section = section.map_err(|refusal| refusal.to_string())?;
+    let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };
+    let rules_bytes = encode_answer(&Ok(answer)).map_err(|error| error.to_string())?.len() as u64;
+    let revocation_bytes = section.administrators.revocation_bytes();
+    if rules_bytes + revocation_bytes > TENANT_PART_BYTES_MAX as u64 {
+        return Err(format!(
+            "administrators have {TENANT_PART_BYTES_MAX} bytes, but rules and grants would take {rules_bytes}, and their \
                  revocations {revocation_bytes}; remove rules, or ask the operator to revoke"
-            ));
-        }
-        let bytes = encode_section(&section).map_err(|error| error.to_string())?;
-        Ok(Piece { section: Arc::new(section), digest: glocal_pki::sha256(&bytes), bytes: bytes.into() })
+        ));
     }
+    let bytes = encode_section(&section).map_err(|error| error.to_string())?;
+    Ok(Piece { section: Arc::new(section), digest: glocal_pki::sha256(&bytes), bytes: bytes.into() })
 }

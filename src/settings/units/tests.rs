@@ -40,6 +40,17 @@ fn ambiguous_sizes_name_their_meanings() {
 }
 
 #[test]
+fn a_point_before_three_digits_is_ambiguous() {
+    for (text, advice) in [("1.000 days", "1000 or 1"), ("10.500MB", "10500 or 10.5"), ("1h 1.125s", "1125 or 1.1250")]
+    {
+        assert!(reason(check_grouping(text)).ends_with(advice), "{text}");
+    }
+    for text in ["1.5 GiB", "0.250 s", "1.1250 GiB", "1024.000 kB", "1.500", "30d"] {
+        assert_eq!(check_grouping(text), Ok(()), "{text}");
+    }
+}
+
+#[test]
 fn bit_rates_are_never_bytes() {
     for text in ["1500000", "1500 kbit/s", "1.5Mbit/s", "1.5 Mbps", "1500000 bit/s"] {
         assert_eq!(parse_bit_rate(text), Ok(1_500_000), "{text}");

@@ -153,6 +153,16 @@ pub fn topic_warning(text: &str) -> Option<String> {
     Some(format!("'{}' looks like a filter of MQTT, and matches no topic; write '{name}'", text.escape_debug()))
 }
 
+/// Returns a warning for a topic with a level that begins or ends with a space, or with a character that editors do not show.
+#[must_use]
+pub fn space_warning(topic: &str) -> Option<String> {
+    let is_unseen =
+        |c: char| c.is_whitespace() || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
+    let has_unseen = topic.split('/').any(|level| level.starts_with(is_unseen) || level.ends_with(is_unseen));
+    has_unseen
+        .then(|| format!("'{}' has a space or an invisible character, which is part of the name", topic.escape_debug()))
+}
+
 fn check(text: &str) -> Result<(), TopicError> {
     match text.as_bytes() {
         [] => Err(TopicError::Invalid),

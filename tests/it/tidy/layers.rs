@@ -71,6 +71,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-controller",
             "glocal-load",
             "glocal-migrate",
+            "glocal-stream",
             "glocal-node",
         ],
     ),

@@ -79,6 +79,17 @@ pub struct TenantChange {
     pub part: TenantPart,
 }
 
+impl TenantChange {
+    /// Base of a change that the re-signer only checks, against the section in force. No section has this digest.
+    pub const CHECK_ONLY: SectionDigest = [0; 32];
+
+    /// Returns true for such a change.
+    #[must_use]
+    pub fn is_check(&self) -> bool {
+        self.base == Self::CHECK_ONLY
+    }
+}
+
 /// Answer of the re-signer to a request: the section that is now in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantAnswer {

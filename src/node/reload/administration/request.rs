@@ -143,6 +143,19 @@ async fn submit(
         .take(TENANT_CHANGE_SECONDS, now);
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
+    if change.is_check() {
+        let bundle = Arc::clone(context.trust().bundle());
+        let base = bundle.section_digest(sender.tenant().as_str()).unwrap_or_default();
+        let checked = super::changed(&bundle, sender, &TenantChange { base, ..change }, &[]);
+        // A check needs the same room in the rate as its change, but leaves it to that change.
+        administration
+            .rates
+            .lock()
+            .get_mut(sender.tenant())
+            .into_iter()
+            .for_each(|rate| rate.refund(TENANT_CHANGE_SECONDS));
+        return checked.map(drop);
+    }
     let searches_region = until_now.iter().any(|one| matches!(one, Revocation::IssuedBefore { agent: None, .. }));
     let further = missed_by(context, sender.tenant(), until_now).await?;
     let (done, result) = oneshot::channel();

@@ -1,0 +1,340 @@
+//! Turns one table of settings into the flags of a command, the keys of the tenant's file, and the lines that show a configuration. A setting
+//! has the same meaning and the same checks in all of them, because it is one [`Row`].
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use glocal_client::Source;
+use glocal_core::name::RawFilter;
+use glocal_fabric::words::quoted;
+use glocal_settings::units::{SECOND, UnitError, check_grouping, exact_size, parse_duration, parse_size};
+use glocal_settings::{At, RawValue, Reader as Table, Wrong};
+use glocal_wire::mqtt::names::{TopicError, space_warning, topic_warning};
+
+use super::copies::origin;
+use super::home::name;
+use super::units::{duration, size};
+use crate::output::complain;
+use crate::topic::{self, Topics};
+
+/// Largest limit that the API can express.
+pub(crate) const LARGEST: u64 = i64::MAX.unsigned_abs();
+
+/// Keys of one table of the file, each with its value in TOML, or `None` for the default.
+pub(crate) type Keys = Vec<(&'static str, Option<String>)>;
+
+/// Settings that a user has given.
+pub(crate) trait Settings: Default {
+    /// Configuration that they change.
+    type Config;
+
+    /// Returns the table, in the order of the help and of the file.
+    fn rows() -> Vec<Row<Self>>;
+
+    /// Reads a table of the file, and reports its mistakes there.
+    fn read(table: &Table<'_>) -> Self {
+        let mut given = Self::default();
+        for row in Self::rows() {
+            row.key.and_then(|key| row.form.read(table, key, &mut given));
+        }
+        given
+    }
+
+    /// Describes a configuration by the keys of the file.
+    fn keys(config: &Self::Config) -> Keys {
+        Self::rows().into_iter().filter_map(|row| Some((row.key?, row.show?(config)))).collect()
+    }
+}
+
+/// Kind of a setting's value, with the function that stores it.
+pub(crate) enum Form<S> {
+    Switch(fn(&mut S, bool)),
+    Count(RangeInclusive<u64>, fn(&mut S, u64)),
+    Size(fn(&mut S, u64)),
+    Period(fn(&mut S, Duration)),
+    /// One duration above 0, or a list of them.
+    Leases(fn(&mut S, Vec<Duration>)),
+    Text(fn(&mut S, String)),
+    /// Name of a stream or consumer.
+    Name(fn(&mut S, String)),
+    Word(&'static [&'static str], fn(&mut S, String)),
+    Subjects(fn(&mut S, Vec<String>)),
+    /// Filters of MQTT, which are stored as subjects.
+    Topics(fn(&mut S, Vec<String>)),
+    Origin(fn(&mut S, Source)),
+    Origins(fn(&mut S, Vec<Source>)),
+}
+
+type Show<C> = fn(&C) -> Option<String>;
+
+/// One setting.
+pub(crate) struct Row<S: Settings> {
+    form: Form<S>,
+    key: Option<&'static str>,
+    flag: Option<Arg>,
+    /// Flag that stands for `false`, or for an empty list.
+    off: Option<Arg>,
+    show: Option<Show<S::Config>>,
+    is_special: bool,
+}
+
+/// The flags of a table. Without `ALL`, those of its special rows are left out.
+#[derive(Debug)]
+pub(crate) struct Flags<S, const ALL: bool = true>(pub(crate) S);
+
+impl<S: Settings> Row<S> {
+    pub(crate) const fn new(form: Form<S>) -> Self {
+        Self { form, key: None, flag: None, off: None, show: None, is_special: false }
+    }
+
+    pub(crate) fn key(self, key: &'static str) -> Self {
+        Self { key: Some(key), ..self }
+    }
+
+    /// Sets the function that returns the key's value in TOML, or `None` for the default.
+    pub(crate) fn shown(self, show: Show<S::Config>) -> Self {
+        Self { show: Some(show), ..self }
+    }
+
+    /// Adds a flag, whose id is its name.
+    pub(crate) fn flag(self, name: &'static str, help: &'static str) -> Self {
+        Self { flag: Some(self.form.parsed(Arg::new(name).long(name).help(help))), ..self }
+    }
+
+    /// Changes the flag.
+    pub(crate) fn with(self, change: fn(Arg) -> Arg) -> Self {
+        Self { flag: self.flag.map(change), ..self }
+    }
+
+    /// Adds the flag that ends the setting in an update.
+    pub(crate) fn off(self, name: &'static str, help: &'static str) -> Self {
+        let off = Arg::new(name).long(name).help(help).action(ArgAction::SetTrue).requires("update");
+        Self { off: self.flag.as_ref().map(|flag| off.conflicts_with(flag.get_id())), ..self }
+    }
+
+    /// Puts the flags under a heading of the help.
+    pub(crate) fn under(self, heading: &'static str) -> Self {
+        let [flag, off] = [self.flag, self.off].map(|flag| flag.map(|flag| flag.help_heading(heading)));
+        Self { flag, off, ..self }
+    }
+
+    /// Marks a setting that only some of the table's commands have.
+    pub(crate) fn special(self) -> Self {
+        Self { is_special: true, ..self }
+    }
+
+    /// Returns the key of a special row.
+    pub(crate) fn special_key(&self) -> Option<&'static str> {
+        self.key.filter(|_| self.is_special)
+    }
+
+    /// Returns the name of the flag of a key.
+    pub(crate) fn flag_of(&self, key: &str) -> Option<&str> {
+        self.flag.as_ref().filter(|_| self.key == Some(key))?.get_long()
+    }
+}
+
+impl<S> Form<S> {
+    fn parsed(&self, flag: Arg) -> Arg {
+        let list = |flag: Arg| flag.action(ArgAction::Append);
+        match self {
+            Self::Switch(_) => flag.action(ArgAction::SetTrue),
+            Self::Count(range, _) => flag.value_name("N").value_parser(clap::value_parser!(u64).range(range.clone())),
+            Self::Size(_) => flag.value_name("SIZE").value_parser(size),
+            Self::Period(_) => flag.value_name("DURATION").value_parser(parse_period),
+            Self::Leases(_) => list(flag).value_name("DURATION").value_delimiter(',').value_parser(parse_lease),
+            Self::Text(_) => flag.value_name("TEXT"),
+            Self::Name(_) => flag.value_name("NAME").value_parser(name),
+            Self::Word(words, _) => flag.value_parser(words.to_vec()).hide_possible_values(true),
+            Self::Subjects(_) => list(flag).value_name("FILTER"),
+            Self::Topics(_) => list(flag).value_name("FILTER").value_parser(parse_topics),
+            Self::Origin(_) => flag.value_name("ORIGIN").value_parser(origin),
+            Self::Origins(_) => list(flag).value_name("ORIGIN").value_parser(origin),
+        }
+    }
+
+    /// Stores the value of a flag. Returns `None` if the flag is not given.
+    fn take(&self, matches: &ArgMatches, id: &str, given: &mut S) -> Option<()> {
+        fn all<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Option<Vec<T>> {
+            Some(matches.get_many::<T>(id)?.cloned().collect())
+        }
+        match self {
+            Self::Switch(set) => set(given, Some(true).filter(|_| matches.get_flag(id))?),
+            Self::Count(_, set) | Self::Size(set) => set(given, *matches.get_one(id)?),
+            Self::Period(set) => set(given, *matches.get_one(id)?),
+            Self::Leases(set) => set(given, all(matches, id)?),
+            Self::Text(set) | Self::Name(set) | Self::Word(_, set) => set(given, all(matches, id)?.pop()?),
+            Self::Subjects(set) => set(given, all(matches, id)?),
+            Self::Topics(set) => set(given, subjects_of(&all(matches, id)?)),
+            Self::Origin(set) => set(given, all(matches, id)?.pop()?),
+            Self::Origins(set) => set(given, all(matches, id)?),
+        }
+        Some(())
+    }
+
+    fn turn_off(&self, given: &mut S) {
+        match self {
+            Self::Switch(set) => set(given, false),
+            Self::Origins(set) => set(given, Vec::new()),
+            _ => {}
+        }
+    }
+
+    /// Stores the value of a key. Returns `None` if the key is missing or wrong.
+    fn read(&self, table: &Table<'_>, key: &'static str, given: &mut S) -> Option<()> {
+        let read_origin = |text: At<'_, String>| Some(text.parse(|text| origin(text))?.value);
+        match self {
+            Self::Switch(set) => set(given, table.flag(key)?),
+            Self::Count(range, set) => set(given, table.number(key, range.clone())?),
+            Self::Size(set) => set(given, read_size(table.value(key)?)?),
+            Self::Period(set) => set(given, read_period(table.value(key)?)?.value),
+            Self::Leases(set) => set(given, read_leases(table.value(key)?)?),
+            Self::Text(set) => set(given, table.string(key)?.value),
+            Self::Name(set) => set(given, table.string(key)?.parse(|text| name(text))?.value),
+            Self::Word(words, set) => set(given, read_word(table.string(key)?, words)?),
+            Self::Subjects(set) => set(given, table.strings(key)?.into_iter().filter_map(read_subject).collect()),
+            Self::Topics(set) => {
+                set(given, subjects_of(&Vec::from_iter(table.strings(key)?.into_iter().filter_map(read_topics))));
+            }
+            Self::Origin(set) => set(given, read_origin(table.string(key)?)?),
+            Self::Origins(set) => set(given, table.strings(key)?.into_iter().filter_map(read_origin).collect()),
+        }
+        Some(())
+    }
+}
+
+impl<S: Settings, const ALL: bool> Flags<S, ALL> {
+    fn rows() -> impl Iterator<Item = Row<S>> {
+        S::rows().into_iter().filter(|row| ALL || !row.is_special)
+    }
+}
+
+impl<S: Settings, const ALL: bool> clap::Args for Flags<S, ALL> {
+    fn augment_args(command: Command) -> Command {
+        command.args(Self::rows().flat_map(|row| row.flag.into_iter().chain(row.off)))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<S: Settings, const ALL: bool> clap::FromArgMatches for Flags<S, ALL> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = Self(S::default());
+        flags.update_from_arg_matches(matches)?;
+        Ok(flags)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for Row { form, flag, off, .. } in Self::rows() {
+            flag.and_then(|flag| form.take(matches, flag.get_id().as_str(), &mut self.0));
+            if off.is_some_and(|off| matches.get_flag(off.get_id().as_str())) {
+                form.turn_off(&mut self.0);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse_period(text: &str) -> Result<Duration, String> {
+    duration(text).map(Duration::from_nanos)
+}
+
+fn parse_lease(text: &str) -> Result<Duration, String> {
+    check_lease(parse_period(text)?)
+}
+
+/// The home would take 0 for its default.
+fn check_lease(lease: Duration) -> Result<Duration, String> {
+    if lease.is_zero() { Err("a lease must be longer than 0; by default, it is 30s".to_owned()) } else { Ok(lease) }
+}
+
+fn parse_topics(text: &str) -> Result<Topics, TopicError> {
+    space_warning(text).inspect(|warning| complain("warning", warning));
+    topic::filter(text)
+}
+
+/// Returns the subjects for filters of MQTT. No stream can have the subject `>`, so `#` becomes two.
+fn subjects_of(topics: &[Topics]) -> Vec<String> {
+    let filters = topics.iter().flat_map(|Topics(filters)| filters).map(RawFilter::as_str);
+    filters.flat_map(|filter| if filter == ">" { vec!["*", "*.>"] } else { vec![filter] }).map(str::to_owned).collect()
+}
+
+fn read_size<'a>(value: At<'a, &'a RawValue>) -> Option<u64> {
+    let parse = |text: &str| -> Result<u64, UnitError> { check_grouping(text).and_then(|()| parse_size(text)) };
+    Some(value.convert("a size such as \"1 MiB\"", |value| Ok(value.quantity(&(0..=LARGEST), parse)?))?.value)
+}
+
+/// A number alone could be of any unit, so only 0 may lack one.
+fn read_period<'a>(value: At<'a, &'a RawValue>) -> Option<At<'a, Duration>> {
+    value.convert("a duration with a unit, such as \"30d\" or \"90s\"", |value| match value {
+        RawValue::Integer(Some(0)) => Ok(Duration::ZERO),
+        RawValue::Text(text) if text == "0" || text.trim_end().ends_with(char::is_alphabetic) => {
+            // These two know the reason why a text is ambiguous.
+            check_grouping(text)?;
+            parse_duration(text, SECOND)?;
+            parse_period(text).map_err(|_| Wrong::Type)
+        }
+        _ => Err(Wrong::Type),
+    })
+}
+
+fn read_leases<'a>(value: At<'a, &'a RawValue>) -> Option<Vec<Duration>> {
+    let values =
+        if matches!(value.value, RawValue::List(_)) { value.list("a list of durations")? } else { vec![value] };
+    let lease = |value| Some(read_period(value)?.parse(|lease| check_lease(*lease))?.value);
+    Some(values.into_iter().filter_map(lease).collect())
+}
+
+fn read_word(text: At<'_, String>, words: &[&str]) -> Option<String> {
+    let known = |text: &String| Some(text.clone()).filter(|text| words.contains(&text.as_str()));
+    Some(text.parse(|text| known(text).ok_or_else(|| format!("is none of {}", words.join(", "))))?.value)
+}
+
+fn read_subject(text: At<'_, String>) -> Option<String> {
+    if let Some(warning) = topic_warning(&text.value) {
+        text.warn(format!("{warning}, or use the key 'topics'"));
+    }
+    space_warning(&text.value).inspect(|warning| text.warn(warning));
+    Some(text.parse(|text| RawFilter::parse(text.as_bytes()))?.value.to_string())
+}
+
+fn read_topics(text: At<'_, String>) -> Option<Topics> {
+    if text.value.split(['/', '.']).any(|part| matches!(part, "*" | ">")) {
+        text.warn("'*' and '>' are no wildcards in a topic; write '+' and '#', or use the key 'subjects'");
+    }
+    space_warning(&text.value).inspect(|warning| text.warn(warning));
+    Some(text.parse(|text| topic::filter(text))?.value)
+}
+
+/// Values in TOML, for [`Row::shown`].
+pub(crate) mod show {
+    use super::{Duration, exact_size, quoted};
+
+    pub(crate) fn switch(is_set: bool) -> Option<String> {
+        is_set.then(|| "true".to_owned())
+    }
+
+    /// The order of a list has no meaning, so it is sorted.
+    pub(crate) fn list(items: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
+        let mut items: Vec<_> = items.map(|item| quoted(item.as_ref())).collect();
+        items.sort_unstable();
+        (!items.is_empty()).then(|| format!("[{}]", items.join(", ")))
+    }
+
+    pub(crate) fn period(period: Option<Duration>) -> Option<String> {
+        const SECOND: u128 = 1_000_000_000;
+        const LONG: [(&str, u128); 4] =
+            [("d", 86_400 * SECOND), ("h", 3600 * SECOND), ("m", 60 * SECOND), ("s", SECOND)];
+        const SHORT: [(&str, u128); 3] = [("ms", 1_000_000), ("us", 1000), ("ns", 1)];
+        let nanos = period.map(|period| period.as_nanos()).filter(|nanos| *nanos > 0)?;
+        let (unit, factor) = LONG.into_iter().chain(SHORT).find(|(_, factor)| nanos % factor == 0)?;
+        Some(format!("\"{}{unit}\"", nanos / factor))
+    }
+
+    pub(crate) fn size(bytes: Option<u64>) -> Option<String> {
+        bytes.filter(|bytes| *bytes > 0).map(|bytes| quoted(&exact_size(bytes)))
+    }
+}
