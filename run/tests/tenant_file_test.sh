@@ -56,7 +56,7 @@ must 'the sites get two streams' eventually 30 on hq tenant apply "$FILE" --wait
 
 say '── two streams swap subjects under traffic'
 touch "$RUN/sends" "$RUN/sent"
-# With --site, only the site's own streams count. A site of 0.8.0 passes the subject to the home for a moment.
+# With --site, only the site's own streams count. A site of 0.8.0 may pass a message to the home.
 send east --site east >/dev/null &
 senders=($!)
 if [ -n "${PREVIOUS_BIN:-}" ]; then
@@ -69,7 +69,9 @@ for round in 1 2 3; do
     check "swap $round reaches each site" on hq tenant apply "$FILE" --yes --wait
 done
 rm "$RUN/sends"
-for sender in "${senders[@]}"; do check 'a stream has taken each message' wait "$sender"; done
+for sender in "${senders[@]}"; do
+    if wait "$sender"; then pass 'a stream has taken each message'; else fail 'a stream has taken each message' ''; fi
+done
 for site in "${SITES[@]}"; do check "$site stores the subject in its new stream" stores "$site" x two; done
 check "the home has all $(wc -l <"$RUN/sent") messages" eventually 30 home_has_all
 

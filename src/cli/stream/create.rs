@@ -213,7 +213,7 @@ async fn ensure_stream(
     {
         return Ok((Part::unchanged(stream, &home.placed(&about), old.json()), config));
     }
-    given.limits.fit_window(old.as_ref().map(|old| &old.config), &mut config);
+    given.limits.fit_window(&mut config);
 
     let (action, answer) = match old {
         Some(_) => ("updated", home.streams.update_stream(&config).await),

@@ -225,15 +225,19 @@ impl Limits {
         config.duplicate_window = self.duplicate_window.or(config.duplicate_window);
     }
 
-    /// Lets the duplicate window follow the maximum age unless the user has given one, as the home does for a new stream.
-    pub(crate) fn fit_window(&self, old: Option<&StreamConfig>, config: &mut StreamConfig) {
-        if self.duplicate_window.is_some() {
-            return;
+    /// Lowers the duplicate window to the maximum age unless the user has given one, as the home does for a new stream.
+    pub(crate) fn fit_window(&self, config: &mut StreamConfig) {
+        if let (None, Some(age)) = (self.duplicate_window, config.max_age.filter(|age| !age.is_zero())) {
+            config.duplicate_window = config.duplicate_window.map(|window| window.min(age));
         }
-        let was_usual = old.is_some_and(|old| old.duplicate_window == Some(usual_window(old)));
-        let longest = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
-        let window = if was_usual { Some(usual_window(config)) } else { config.duplicate_window };
-        config.duplicate_window = window.map(|window| window.min(longest));
+    }
+
+    /// Also raises a window that only a former maximum age has lowered. A file must give the same stream whatever came before it.
+    pub(crate) fn follow_age(&self, old: Option<&StreamConfig>, config: &mut StreamConfig) {
+        if self.duplicate_window.is_none() && old.is_some_and(|old| old.duplicate_window == Some(usual_window(old))) {
+            config.duplicate_window = Some(usual_window(config));
+        }
+        self.fit_window(config);
     }
 }
 

@@ -86,7 +86,7 @@ impl Steps {
         if config.subjects.is_empty() && !is_copy {
             config = config.subjects(Given::default().defaults(name).subjects).allow_msg_schedules(true);
         }
-        settings.limits.fit_window(old, &mut config);
+        settings.limits.follow_age(old, &mut config);
 
         let title = format!("stream {name}");
         let lines = differences(&title, old.map(Given::keys), &Given::keys(&config));

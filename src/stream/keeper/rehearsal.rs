@@ -20,9 +20,6 @@ use crate::config::{ConsumerConfig, StreamConfig};
 use crate::rows::{ConsumerRow, StreamRow};
 use crate::store::Rows;
 
-/// Bound on the steps of one request. The largest set of changes needs far fewer.
-const STEPS_MAX: usize = 10_000_000;
-
 /// Copy of a home's streams and consumers, without their messages.
 #[derive(Debug)]
 pub struct Rehearsal {
@@ -111,7 +108,7 @@ impl Rehearsal {
 
     /// Makes steps until the keeper rests. The clock stands still, and the store has no rows.
     fn run(&mut self, mut operation: Option<&Operation>) {
-        for _ in 0..STEPS_MAX {
+        loop {
             match self.keeper.step(operation, Now { time: Time::default(), unix_ns: 1 }) {
                 Step::Decided | Step::SetAside => operation = None,
                 Step::Missing(range) if self.keeper.give(range, Ok(Rows::default())).is_ok() => {}

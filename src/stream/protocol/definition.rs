@@ -17,6 +17,8 @@ const PURPOSE: u8 = 4;
 
 /// Key among the settings that has the companions. A site of release 0.8.0 ignores it, like any setting that it does not know.
 const COMPANIONS_KEY: &str = "glocal_companions";
+/// Key among the settings that marks a definition for such sites only.
+const YIELDING_KEY: &str = "glocal_yielding";
 
 /// Settings that a stream of the home asks of its namesake at a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,9 @@ pub(crate) struct Definition {
     /// Definitions of other streams, by name, that the site takes in the same step.
     #[serde(skip)]
     pub(crate) companions: BTreeMap<String, Self>,
+    /// True if it only makes room for other definitions at a site that knows no companions.
+    #[serde(skip)]
+    pub(crate) is_yielding: bool,
 }
 
 /// Answer of a site that has no error, in JSON.
@@ -53,11 +58,14 @@ impl Definition {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION, PURPOSE];
         let mut settings = self.settings.clone();
+        settings.extend(self.is_yielding.then(|| (YIELDING_KEY.to_owned(), true.into())));
         if !self.companions.is_empty() {
             settings.insert(COMPANIONS_KEY.to_owned(), serde_json::to_value(&self.companions).unwrap_or_default());
         }
         // The site adds its own settings, and the sum must fit into a request. Without companions, it takes one stream after the other.
-        let settings = serde_json::to_vec(&settings).ok().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX / 4 * 3);
+        let settings = serde_json::to_vec(&settings)
+            .ok()
+            .filter(|json| self.is_yielding || json.len() <= STREAM_REQUEST_BYTES_MAX / 4 * 3);
         let settings = settings.unwrap_or_else(|| serde_json::to_vec(&self.settings).unwrap_or_default());
         out.number(self.changed_ns).bytes(self.author.as_bytes()).bytes(&settings);
         out
@@ -71,6 +79,7 @@ impl Definition {
         let author = text(&mut read, COPY_CREATOR_BYTES_MAX)?;
         let settings = read.bytes().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
         let mut settings: Map<String, Value> = serde_json::from_slice(settings).ok()?;
+        let is_yielding = settings.remove(YIELDING_KEY).is_some();
         let companions = settings.remove(COMPANIONS_KEY).map(serde_json::from_value).transpose().ok()?;
         let companions: BTreeMap<_, _> = companions.unwrap_or_default();
         (read.is_over() && companions.len() < MOVING_STREAMS_MAX).then_some(Self {
@@ -78,6 +87,7 @@ impl Definition {
             author,
             settings,
             companions,
+            is_yielding,
         })
     }
 }

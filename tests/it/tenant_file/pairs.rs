@@ -103,7 +103,7 @@ impl Tenant {
             let mut pull = self.streams.pull(stream, consumer, 100, Duration::ZERO).await.unwrap();
             while let Some(pulled) = pull.next().await.unwrap() {
                 let message = &pulled.message;
-                let sender = message.headers().value("Glocal-Sender");
+                let sender = message.headers().value("Glocal-Sender").map(str::to_owned);
                 seen.push(format!(
                     "{stream}/{consumer} gets {} {:?} from {sender:?}",
                     message.subject(),

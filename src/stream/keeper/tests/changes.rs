@@ -253,11 +253,14 @@ fn any_one_definition_brings_a_site_the_whole_move_also_after_a_cut_and_a_restar
 }
 
 #[test]
-fn a_site_that_ignores_companions_gets_a_swap_in_several_steps() {
+fn a_site_that_ignores_companions_gets_a_swap_without_a_refusal() {
     let mut stores = with_two_streams(false);
     stores.ignores_companions = Some(MILL);
+    stores.loses = |_, answer| {
+        assert!(crate::protocol::refusal(&answer.payload).is_none_or(|error| error.err_code != 10065));
+        false
+    };
     make_at_home(&mut stores, &swap());
-    stores.pass(100);
     assert_eq!(streams_at(&mut stores, MILL), ["A", "A", "B", "C"]);
     assert!(["A", "B", "C"].iter().all(|stream| is_current(&mut stores, stream)));
 }

@@ -210,7 +210,8 @@ impl Stores {
 
     fn arrive(&mut self, from: usize, to: usize, mut answer: Answer) -> Vec<Answer> {
         if let Some(definition) = Definition::decode(&answer.payload).filter(|_| self.ignores_companions == Some(to)) {
-            answer.payload = Definition { companions: BTreeMap::new(), ..definition }.encode().into();
+            answer.payload =
+                Definition { companions: BTreeMap::new(), is_yielding: false, ..definition }.encode().into();
         }
         let home = &mut self.homes[to];
         match answer.target {

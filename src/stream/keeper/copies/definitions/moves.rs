@@ -3,9 +3,9 @@
 //! A stream is *moving* from a change of its subjects until all sites have confirmed it. Its definition carries those of the other moving
 //! streams that the site lacks, its *companions*. The site takes them as one set of changes, so a subject is never without a stream there.
 //!
-//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. The home then lets the
-//! stream *yield*: it sends only the subjects that the stream has had all the time. After that, the whole definitions fit in any order.
-//! Meanwhile the site passes the messages of the moved subjects to the home, which stores them.
+//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. So each moving stream first
+//! *yields*: it gets a definition with only the subjects that it has had all the time. After that, the whole definitions fit in any order.
+//! All of them leave together, so that they are neighbours in the site's queue. Later releases ignore a definition that yields.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{CONFIG_FILTERS_MAX, MOVING_STREAMS_MAX};
@@ -13,7 +13,7 @@ use glocal_core::name::{RawFilter, SiteName};
 
 use crate::config::StreamConfig;
 use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
-use crate::keeper::{Keeper, Operation, Progress, StepError, StreamId, done};
+use crate::keeper::{Answer, Keeper, Operation, Progress, StepError, StreamId, Target, done};
 use crate::key::Kind;
 use crate::protocol::Definition;
 use crate::rows::Defined;
@@ -48,27 +48,34 @@ impl Keeper {
         self.defined(id).is_some_and(|defined| defined.steady_subjects.is_some())
     }
 
-    /// Returns the other moving streams that a site has not confirmed, if this stream is moving, too.
-    pub(super) fn companions(&mut self, id: StreamId, site: &SiteName) -> Vec<StreamId> {
+    /// Returns a stream, and if it is moving, the other moving streams that a site has not confirmed.
+    pub(super) fn moving_with(&mut self, id: StreamId, site: &SiteName) -> Vec<StreamId> {
         if !self.is_moving(id) {
-            return Vec::new();
+            return vec![id];
         }
         self.cache.visit(self.catalog.marked.len());
-        let is_lacking =
-            |other: StreamId| self.defined(other).is_some_and(|one| !one.confirmed.contains(site.as_str()));
+        let is_lacking = |other| self.defined(other).is_some_and(|one| !one.confirmed.contains(site.as_str()));
         let others = self.catalog.marked.iter().copied().filter(|other| *other != id);
-        others.filter(|other| self.is_moving(*other) && is_lacking(*other)).take(MOVING_STREAMS_MAX - 1).collect()
+        let others = others.filter(|other| self.is_moving(*other) && is_lacking(*other));
+        [id].into_iter().chain(others).take(MOVING_STREAMS_MAX).collect()
     }
 
-    /// Returns the definition with which a stream yields. It is older than the whole one, so a late copy of it changes nothing.
-    pub(super) fn yielding(&self, id: StreamId, mut definition: Definition) -> Option<Definition> {
-        let mut subjects = self.defined(id)?.steady_subjects.clone()?;
+    /// Sends the definition with which a stream yields. It is older than the whole one, so its repetition changes nothing.
+    pub(super) fn send_yielding(&mut self, id: StreamId, site: &SiteName) {
+        let steady = self.defined(id).and_then(|defined| defined.steady_subjects.clone());
+        let Some((mut subjects, (stream, mut definition))) = steady.zip(self.definition_for(id, site)) else { return };
+        // A stream needs a subject.
         if subjects.is_empty() {
-            subjects.push(format!("_moving.{}", self.catalog.stream(id).ok()?.row.config.name));
+            subjects.push(format!("_moving.{stream}"));
         }
         definition.settings.insert("subjects".to_owned(), subjects.into());
-        definition.changed_ns = definition.changed_ns.saturating_sub(1);
-        Some(definition)
+        let changed_ns = definition.changed_ns.saturating_sub(1);
+        let payload = Definition { changed_ns, is_yielding: true, ..definition }.encode();
+        self.cache.cost += 8 * payload.len() as u64;
+        // No offer has this number, so the answer is ignored.
+        let reply = format!("{}-0-{}", id.0, self.next_request_number());
+        let target = Target::Store { site: Some(site.clone()), stream };
+        self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
     }
 
     /// At a site: takes a definition together with its companions. It leaves out those that the site would refuse. Each of them has a

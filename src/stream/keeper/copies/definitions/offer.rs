@@ -58,17 +58,6 @@ pub(super) struct Offer {
     pub(super) fault: Option<(DefinitionState, String)>,
     /// Lowest time of a definition that this site takes. It is kept for each site, so a stolen one affects no other.
     floor_ns: u64,
-    yielding: Yielding,
-}
-
-/// Progress of a stream that gives up its moving subjects first, see [`super::moves`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Yielding {
-    #[default]
-    Unneeded,
-    Offered,
-    /// A stream yields once for each change, so a lasting conflict causes no further messages.
-    Over,
 }
 
 impl Keeper {
@@ -180,7 +169,7 @@ impl Keeper {
     }
 
     /// Returns the definition of a stream for a site, without companions.
-    fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
+    pub(super) fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
         let row = &self.catalog.stream(id).ok()?.row;
         let defined = row.defined.as_ref()?;
         let definition = Definition {
@@ -188,6 +177,7 @@ impl Keeper {
             author: defined.author.clone(),
             settings: row.config.settings_for_sites(),
             companions: BTreeMap::new(),
+            is_yielding: false,
         };
         Some((row.config.name.clone(), definition))
     }
@@ -223,22 +213,29 @@ impl Keeper {
         }
         self.definitions.due.pop_first();
         // A new route begins the offer again.
-        let is_reachable = !self.sources.unreachable.contains(site.as_str());
-        let pause_ms = if is_reachable { self.send_offer(id, &site) } else { None };
-        self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now.plus_millis(pause_ms)));
+        if self.sources.unreachable.contains(site.as_str()) {
+            self.schedule_offer(id, &site, None);
+            return Progress::More;
+        }
+        let group = self.moving_with(id, &site);
+        let definitions: Vec<_> = group.iter().filter_map(|id| self.definition_for(*id, &site)).collect();
+        if group.len() > 1 {
+            for id in &group {
+                self.send_yielding(*id, &site);
+            }
+        }
+        for id in group {
+            let pause_ms = self.send_offer(id, &site, &definitions);
+            self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now.plus_millis(pause_ms)));
+        }
         Progress::More
     }
 
     /// Sends the request after the next commit. Returns the pause before its repetition, in milliseconds.
-    fn send_offer(&mut self, id: StreamId, site: &SiteName) -> Option<u64> {
+    fn send_offer(&mut self, id: StreamId, site: &SiteName, group: &[(String, Definition)]) -> Option<u64> {
         let longest_ms = if self.is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
         let (stream, mut definition) = self.definition_for(id, site)?;
-        if self.offer_mut(id, site)?.yielding == Yielding::Offered {
-            definition = self.yielding(id, definition)?;
-        } else {
-            let companions = self.companions(id, site);
-            definition.companions.extend(companions.into_iter().filter_map(|other| self.definition_for(other, site)));
-        }
+        definition.companions.extend(group.iter().filter(|(other, _)| *other != stream).cloned());
         let offer = self.definitions.offers.get_mut(&id)?.get_mut(site)?;
         let payload = definition.encode();
         self.cache.cost += 8 * payload.len() as u64;
@@ -252,11 +249,8 @@ impl Keeper {
 
     /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.
     pub(in crate::keeper) fn answer_offer(&mut self, id: StreamId, site: &SiteName, number: u64, payload: &[u8]) {
-        if self.offer_mut(id, site).is_none_or(|offer| offer.number != number) || self.follow_move(id, site, payload) {
-            return;
-        }
         let is_stated = self.definitions.stated.contains(&id);
-        let Some(offer) = self.offer_mut(id, site) else { return };
+        let Some(offer) = self.offer_mut(id, site).filter(|offer| offer.number == number) else { return };
         let fault = match (serde_json::from_slice(payload), refusal(payload)) {
             (Ok(Verdict::Taken), _) => None,
             (Ok(Verdict::HasLater(changed_ns)), _) if is_stated => {
@@ -285,35 +279,6 @@ impl Keeper {
         if state == DefinitionState::Current {
             self.resume_missing(id, site.as_str());
         }
-    }
-
-    /// Takes the answers that belong to a move. Returns true if the site gets another definition at once.
-    fn follow_move(&mut self, id: StreamId, site: &SiteName, payload: &[u8]) -> bool {
-        let companions = self.companions(id, site);
-        let Some(offer) = self.offer_mut(id, site) else { return false };
-        let error = refusal(payload);
-        let overlaps = error.as_ref().is_some_and(|error| error.is(ErrorKind::SubjectsOverlap));
-        let verdict = serde_json::from_slice::<Verdict>(payload).ok();
-        let before = offer.yielding;
-        offer.yielding = match before {
-            Yielding::Unneeded if overlaps && !companions.is_empty() => Yielding::Offered,
-            Yielding::Offered if verdict.is_some() || error.is_some() => Yielding::Over,
-            other => other,
-        };
-        let goes_on = offer.yielding != before;
-        if goes_on {
-            self.renew_offer(id, site);
-        }
-        // The stream may have given up a subject for which another one waits.
-        if verdict == Some(Verdict::Taken) {
-            let waits = |offer: &&mut Offer| matches!(offer.fault, Some((DefinitionState::Conflict, _)));
-            for other in companions {
-                if self.offer_mut(other, site).filter(waits).is_some() {
-                    self.renew_offer(other, site);
-                }
-            }
-        }
-        goes_on
     }
 
     fn set_confirmed(&mut self, id: StreamId, site: &SiteName, is_confirmed: bool) {

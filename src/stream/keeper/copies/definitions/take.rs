@@ -42,6 +42,9 @@ impl Keeper {
             return Err(ApiError::new(ErrorKind::Unavailable, reason).into());
         }
         let definition = Definition::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        if definition.is_yielding {
+            return Ok(Progress::Done(()));
+        }
         done!(self.take_together(name, &definition, operation)?);
         let verdict = done!(self.take_definition(name, &definition, operation)?);
         // The site's broker must know the new subjects before the home reports the site as current.
