@@ -56,22 +56,16 @@ must 'the sites get two streams' eventually 30 on hq tenant apply "$FILE" --wait
 
 say '── two streams swap subjects under traffic'
 touch "$RUN/sends" "$RUN/sent"
-# With --site, only the site's own streams count. A site of 0.8.0 may pass a message to the home.
+# With --site, only the site's own streams count. A site of 0.8.0 changes one stream after the other, so it gets no such traffic.
 send east --site east >/dev/null &
-senders=($!)
-if [ -n "${PREVIOUS_BIN:-}" ]; then
-    send west >/dev/null &
-    senders+=($!)
-fi
-for site in "${SITES[@]}"; do must "$site sends" eventually 20 has_sent "$site"; done
+sender=$!
+must 'east sends' eventually 20 has_sent east
 for round in 1 2 3; do
     if [ "$round" = 2 ]; then write_file '"a", "x"' '"y"'; else write_file '"a", "y"' '"x"'; fi
     check "swap $round reaches each site" on hq tenant apply "$FILE" --yes --wait
 done
 rm "$RUN/sends"
-for sender in "${senders[@]}"; do
-    if wait "$sender"; then pass 'a stream has taken each message'; else fail 'a stream has taken each message' ''; fi
-done
+if wait "$sender"; then pass 'a stream has taken each message'; else fail 'a stream has taken each message' ''; fi
 for site in "${SITES[@]}"; do check "$site stores the subject in its new stream" stores "$site" x two; done
 check "the home has all $(wc -l <"$RUN/sent") messages" eventually 30 home_has_all
 
