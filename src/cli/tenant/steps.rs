@@ -163,6 +163,12 @@ impl Steps {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
         };
         let old = held.consumers.get(&(stream.clone(), name.clone()));
+        // The home lets a stream with sources have any filter. Those of the sites bring only its own subjects, so another one is a slip.
+        let has_only_sites = at_sites::is_marked(&of) && at_sites::own_sources(&of).next().is_none();
+        let is_outside = |filter: &&String| !of.subjects.iter().any(|subject| collide(subject, filter));
+        if let Some(filter) = reader.filter.iter().find(is_outside).filter(|_| has_only_sites && old.is_none()) {
+            return self.refuse(place, format!("'{filter}' matches no subject of the stream {stream}"));
+        }
         let mut defaults = consumer_defaults(&of, name);
         if let Some(dead) = dead_letter_stream(&of, old) {
             if !self.streams.contains_key(&dead) {

@@ -88,7 +88,7 @@ fn mistakes_have_their_lines_before_any_step() {
         ("[[bucket]]\nname = 'b'\nmax_bytes = '2 GiB'", "quota"),
         ("[[bucket]]\nname = 'b'\nttl = '1ms'", "100ms"),
         ("[[consumer]]\nname = 'c'\nstream = 'b'", "no stream 'b'"),
-        ("[[consumer]]\nname = 'c'\nstream = 'a'\ntopics = ['y']", "10093"),
+        ("[[consumer]]\nname = 'c'\nstream = 'a'\ntopics = ['y']", "matches no subject"),
         ("[[consumer]]\nname = 'c'\nstream = 'a'\ntopics = ['x']", "subjects of its own"),
     ] {
         let steps = steps(&held, &format!("\n{text}"));
