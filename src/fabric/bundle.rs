@@ -16,7 +16,7 @@ use glocal_core::access::bundle::{
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::listener::Listener;
-use glocal_core::name::{Label, TenantId};
+use glocal_core::name::{Label, SiteName, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots};
 use glocal_wire::bundle::{BundleCodecError, Envelope, decode_head, decode_section, encode_head, encode_section};
@@ -195,6 +195,17 @@ impl Contents {
             if let Some(added) = added.of_agents.get(&section.tenant) {
                 merge(&mut section.revocations, added);
             }
+        }
+        self.list(sections)
+    }
+
+    /// Pauses sites, each given with its tenant.
+    pub(crate) fn pause(&mut self, sites: &[(TenantId, SiteName)], end: UnixTime) -> Result<(), BundleFileError> {
+        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        for section in &mut sections {
+            let own = sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
+            let own: Vec<_> = own.map(|(_, site)| site).collect();
+            section.set_pause(&own, end);
         }
         self.list(sections)
     }

@@ -10,6 +10,7 @@ use glocal_client::ConnectOptions;
 use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPart, TenantRefusal};
 use glocal_fabric::diff;
 use glocal_fabric::plan::{PartFile, parse_tenant_file};
+use glocal_fabric::safeguard::Consent;
 use glocal_settings::ConfigErrors;
 use serde_json::json;
 
@@ -17,7 +18,7 @@ use super::declared::Declared;
 use super::desk::Desk;
 use super::requests::Way;
 use super::steps::Steps;
-use super::{cautions, requests, streams};
+use super::{cautions, requests, safeguard, streams};
 use crate::clients::warn_of_confinement;
 use crate::connect::connect;
 use crate::control::WaitArgs;
@@ -43,6 +44,7 @@ pub(super) struct Change<'c> {
     pub(super) mode: Mode,
     pub(super) wait: WaitArgs,
     pub(super) json: bool,
+    pub(super) consent: Consent,
 }
 
 /// The rules of a file, beside those in force.
@@ -98,6 +100,7 @@ impl Change<'_> {
         if self.mode != Mode::Diff && !lines.is_empty() {
             let is_outdated = file.base.is_some_and(|base| base != held.digest);
             anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
+            safeguard::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
             cautions::check_own_rights(self.options, &after)?;
             if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
                 desk.check_releases().await?;
@@ -116,7 +119,8 @@ impl Change<'_> {
     ) -> anyhow::Result<(Steps, Way)> {
         let (mut steps, mut way) = (Steps::default(), Way::Together);
         if let Some(home) = home {
-            let held = streams::read(home, Some(declared)).await?;
+            let held = streams::read(home, Some(declared)).await;
+            let held = cautions::explain_lock_out(self.options, self.timeout, held).await?;
             steps = Steps::between(&held, declared);
             if !steps.mistakes.is_empty() {
                 return Err(ConfigErrors::sorted(steps.mistakes).into());
@@ -263,10 +267,6 @@ impl Rules<'_> {
         let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
         is_bare(&self.file.part) && !is_bare(&self.held.part)
     }
-
-    fn opens_closed_tenant(&self) -> bool {
-        cautions::opens(&self.held.part, &self.file.part)
-    }
 }
 
 /// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts have relied on it.
@@ -274,7 +274,7 @@ fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
     for loss in losses {
         complain("warning", loss);
     }
-    let opening = rules.filter(|rules| rules.opens_closed_tenant() || (rules.ends_all() && is_interactive()));
+    let opening = rules.filter(|rules| rules.ends_all() && is_interactive());
     if let Some(rules) = opening {
         rules.lines.iter().for_each(|line| note(line));
         complain("warning", "with this file, each client without rules may read and write everything");
