@@ -31,7 +31,7 @@ mod cautions;
 mod change;
 mod declared;
 mod desk;
-mod keys;
+mod requests;
 mod safeguard;
 mod steps;
 mod streams;

@@ -144,6 +144,15 @@ async fn submit(
         .take(TENANT_CHANGE_SECONDS, now);
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
+    if change.is_check() {
+        // A check needs the same room in the rate as its change. It leaves the room to that change, unless it is much work.
+        if !is_costly && let Some(rate) = administration.rates.lock().get_mut(sender.tenant()) {
+            rate.refund(TENANT_CHANGE_SECONDS);
+        }
+        let bundle = Arc::clone(context.trust().bundle());
+        let base = bundle.section_digest(sender.tenant().as_str()).unwrap_or_default();
+        return super::changed(&bundle, sender, &TenantChange { base, ..change }, &[]).map(drop);
+    }
     let further = missed_by(context, sender.tenant(), until_now).await?;
     let (done, result) = oneshot::channel();
     administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, further, done });

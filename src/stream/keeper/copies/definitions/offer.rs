@@ -1,6 +1,8 @@
 //! Sends the definitions of the home's marked streams to the sites: after a change, on a new route, and when a site has lost its stream.
 //! A definition that a site has taken causes no further message.
 
+use std::collections::BTreeMap;
+
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, METERED_REFUSAL_MS_MAX};
 use glocal_core::name::SiteName;
@@ -107,6 +109,7 @@ impl Keeper {
             defined.confirmed.clear();
         }
         self.cache.touch(id.key(Kind::Stream, 0, 0));
+        self.note_move(id, old)?;
         if is_news || is_repeated {
             self.definitions.stated.insert(id);
             self.plan_offers(id);
@@ -165,6 +168,20 @@ impl Keeper {
         }
     }
 
+    /// Returns the definition of a stream for a site, without companions.
+    pub(super) fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
+        let row = &self.catalog.stream(id).ok()?.row;
+        let defined = row.defined.as_ref()?;
+        let definition = Definition {
+            changed_ns: defined.changed_ns.max(self.definitions.offers.get(&id)?.get(site)?.floor_ns),
+            author: defined.author.clone(),
+            settings: row.config.settings_for_sites(),
+            companions: BTreeMap::new(),
+            is_yielding: false,
+        };
+        Some((row.config.name.clone(), definition))
+    }
+
     fn offer_mut(&mut self, id: StreamId, site: &SiteName) -> Option<&mut Offer> {
         self.definitions.offers.get_mut(&id)?.get_mut(site)
     }
@@ -196,26 +213,33 @@ impl Keeper {
         }
         self.definitions.due.pop_first();
         // A new route begins the offer again.
-        let is_reachable = !self.sources.unreachable.contains(site.as_str());
-        let pause_ms = if is_reachable { self.send_offer(id, &site) } else { None };
-        self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now.plus_millis(pause_ms)));
+        if self.sources.unreachable.contains(site.as_str()) {
+            self.schedule_offer(id, &site, None);
+            return Progress::More;
+        }
+        let group = self.moving_with(id, &site);
+        let definitions: Vec<_> = group.iter().filter_map(|id| self.definition_for(*id, &site)).collect();
+        if group.len() > 1 {
+            for id in &group {
+                self.send_yielding(*id, &site);
+            }
+        }
+        for id in group {
+            let pause_ms = self.send_offer(id, &site, &definitions);
+            self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now.plus_millis(pause_ms)));
+        }
         Progress::More
     }
 
     /// Sends the request after the next commit. Returns the pause before its repetition, in milliseconds.
-    fn send_offer(&mut self, id: StreamId, site: &SiteName) -> Option<u64> {
+    fn send_offer(&mut self, id: StreamId, site: &SiteName, group: &[(String, Definition)]) -> Option<u64> {
         let longest_ms = if self.is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
-        let row = &self.catalog.stream(id).ok()?.row;
-        let defined = row.defined.as_ref()?;
+        let (stream, mut definition) = self.definition_for(id, site)?;
+        definition.companions.extend(group.iter().filter(|(other, _)| *other != stream).cloned());
         let offer = self.definitions.offers.get_mut(&id)?.get_mut(site)?;
-        let definition = Definition {
-            changed_ns: defined.changed_ns.max(offer.floor_ns),
-            author: defined.author.clone(),
-            settings: row.config.settings_for_sites(),
-        };
         let payload = definition.encode();
         self.cache.cost += 8 * payload.len() as u64;
-        let target = Target::Store { site: Some(site.clone()), stream: row.config.name.clone() };
+        let target = Target::Store { site: Some(site.clone()), stream };
         // No copy has the number 0.
         let reply = format!("{}-0-{}", id.0, offer.number);
         self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
@@ -261,6 +285,9 @@ impl Keeper {
         let Some(defined) = self.catalog.streams.get_mut(&id).and_then(|one| one.row.defined.as_mut()) else { return };
         let sites = &mut defined.confirmed;
         if if is_confirmed { sites.insert(site.to_string()) } else { sites.remove(site.as_str()) } {
+            if sites.len() >= self.sites.all.len() {
+                defined.steady_subjects = None;
+            }
             self.cache.touch(id.key(Kind::Stream, 0, 0));
         }
     }
