@@ -20,7 +20,12 @@ Examples:
   glocal request time.now '' --timeout 0.5      exit code 1 without a reply within 0.5 s
   glocal request jobs.status all --replies 5    prints up to five replies
   glocal request echo ping --repeat 1000        prints how long replies took
-  glocal request door open --to lab/anna        sealed; only anna's sealed reply counts";
+  glocal request door open --to lab/anna        sealed; only anna's sealed reply counts
+
+After 'no responders', nobody gets the request. After a timeout, a service may have got it. In ctrl and bulk, it may
+also wait in a queue, such as that of a stored MQTT session, and arrive later.
+
+Exit codes: 0 a reply has come, 1 none has, 2 wrong usage.";
 
 /// Arguments of `glocal request`.
 #[derive(Debug, clap::Args)]
@@ -102,6 +107,19 @@ impl<'s> Request<'s> {
         Ok(Self { replies, sealed, sent: Instant::now(), timeout: args.timeout })
     }
 
+    /// Explains why no reply has come.
+    fn failure(&self, client: &Client, args: &Args, error: RequestError) -> anyhow::Error {
+        if !may_have_arrived(&error) || !self.replies.may_be_queued() {
+            return advised(client, args, error);
+        }
+        let cut = self.replies.unreached().map(|cut| format!(", and {}", cut.cause())).unwrap_or_default();
+        let cause =
+            format!("{error}{cut}; it may wait in a queue, such as that of a stored MQTT session, and arrive later");
+        let foreign = grants::owner(client, &args.subject).map(|owner| grants::after_silence(owner, &args.subject));
+        let hint = "repeat it only if it may be carried out twice; for a slow service, set a longer --timeout";
+        outcome_unknown("the request", cause, foreign.as_deref().unwrap_or(hint))
+    }
+
     /// Waits for the next reply that is not refused.
     async fn next(&mut self) -> Result<Received, RequestError> {
         loop {
@@ -134,7 +152,7 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
             Err(RequestError::Timeout) if seen > 0 => break,
             Err(error) => {
                 out.flush()?;
-                return Err(advised(client, args, error));
+                return Err(request.failure(client, args, error));
             }
         }
         out.flush()?;
@@ -172,7 +190,8 @@ async fn measure(client: &Client, args: &Args, sealing: Option<&Sealing>, count:
     let mut times: Vec<Duration> = Vec::new();
     for _ in 0..count {
         let start = Instant::now();
-        Request::send(client, args, sealing).await?.next().await.map_err(|error| advised(client, args, error))?;
+        let mut request = Request::send(client, args, sealing).await?;
+        request.next().await.map_err(|error| request.failure(client, args, error))?;
         times.push(start.elapsed());
     }
     times.sort_unstable();

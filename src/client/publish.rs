@@ -143,7 +143,7 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Returns true if the message is in a reliable class, `ctrl` or `bulk`. The class in a qualified subject takes precedence.
-    fn is_reliable(&self, inner: &Inner) -> bool {
+    pub(crate) fn is_reliable(&self, inner: &Inner) -> bool {
         let named = if self.subject.starts_with("T.") {
             Destination::parse(self.subject.as_bytes()).ok().map(|destination| destination.class())
         } else {

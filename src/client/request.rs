@@ -19,6 +19,7 @@ use crate::publish::{Outgoing, send};
 use crate::state::{Inner, OpenRequest};
 use crate::subscription::{Subscribe, subscribe_entry};
 use crate::sync::lock;
+use crate::unreached::Unreached;
 
 /// Receiver of the replies to one request. Later replies are discarded after it is dropped.
 pub struct Replies {
@@ -27,6 +28,7 @@ pub struct Replies {
     subject: String,
     deadline: Instant,
     remaining: usize,
+    is_reliable: bool,
     client: Client,
 }
 
@@ -96,8 +98,16 @@ impl Client {
             state.requests.insert(number, OpenRequest { queue: Arc::clone(&queue), is_for_home, unreached: None });
         }
         // The receiver exists before the request is sent, so that its drop removes the entry after any failure.
-        let replies =
-            Replies { queue, number, subject: publish.subject, deadline, remaining: replies_max, client: self.clone() };
+        let is_reliable = Outgoing { class: publish.class, ..Outgoing::new(&publish.subject, &[]) }.is_reliable(inner);
+        let replies = Replies {
+            queue,
+            number,
+            subject: publish.subject,
+            deadline,
+            remaining: replies_max,
+            is_reliable,
+            client: self.clone(),
+        };
         let headers = publish.headers.encode();
         let reply = format!("{prefix}{number}");
         let outgoing = Outgoing {
@@ -116,6 +126,19 @@ impl Client {
 }
 
 impl Replies {
+    /// Returns true if the request is in `ctrl` or `bulk`. After a timeout it may still wait in a queue, such as that of a stored
+    /// MQTT session, and arrive later.
+    #[must_use]
+    pub const fn may_be_queued(&self) -> bool {
+        self.is_reliable
+    }
+
+    /// Returns the brokers that the request has not reached so far, because of a cut.
+    #[must_use]
+    pub fn unreached(&self) -> Option<Unreached> {
+        lock(&self.client.inner().state).requests.get(&self.number)?.unreached.clone()
+    }
+
     /// Waits for the next reply.
     ///
     /// # Errors

@@ -385,7 +385,12 @@ fn publish_to_sessions(
     progress.unqueued = None;
     progress.queued = Some(queued);
     progress.local.takers = queued.here;
-    progress.reached.wanted |= queued.is_wanted();
+    if queued.is_wanted() {
+        // A stored session may get the message long after all live copies have failed.
+        progress.reached.wanted = true;
+        progress.reached.responders = true;
+        progress.awaited.expect_late_answer();
+    }
     Ok(())
 }
 

@@ -97,6 +97,11 @@ impl Requester {
         Self { session: Arc::clone(session), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
     }
 
+    /// Notes that a copy may have been delivered. It adds an answer that is never lost, so the request can only time out.
+    pub(crate) fn keep_waiting(&self) {
+        self.left.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Notes that `lost` possible answers will not come. Returns true if none is left.
     pub(crate) fn lose(&self, lost: usize) -> bool {
         if lost == 0 {

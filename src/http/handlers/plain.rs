@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, once, unfold};
-use glocal_client::{Class, Message, Publish, Subscribe, Subscription};
+use glocal_client::{Class, Message, Publish, RequestError, Subscribe, Subscription};
 use glocal_core::deny::Deny;
 use glocal_core::limits::{HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
 use glocal_core::queue::session::SessionHandle;
@@ -57,7 +57,14 @@ pub(crate) async fn send(call: Call) -> Outcome {
 
 pub(crate) async fn request(call: Call) -> Outcome {
     let _gate = call.collect();
-    let reply = call.link.client.request_with(message(&call)?, call.timeout).await?;
+    let mut replies = call.link.client.request_many(message(&call)?, 1, call.timeout).await?;
+    let reply = replies.next().await.map_err(|error| match error {
+        RequestError::Timeout | RequestError::Disconnected if replies.may_be_queued() => Failure::new(
+            504,
+            "no answer has come, so the outcome is unknown; the request may wait in a queue, and arrive later",
+        ),
+        error => error.into(),
+    })?;
     let mut answer = answer::whole(&call.link.memory, BYTES, reply.payload_shared());
     for value in headers::carried(&reply.headers()) {
         answer.headers_mut().append(headers::CARRIER, value);

@@ -28,6 +28,8 @@ pub(super) struct Awaited {
     composite: Option<Arc<CompositeAck>>,
     /// State of the request, if the message is one.
     requester: Option<Requester>,
+    /// True if a session store has queued the message, so that an answer is possible at any later time.
+    is_queued: bool,
 }
 
 /// Receipt to which more parts may be added.
@@ -79,6 +81,11 @@ impl Awaited {
         }
     }
 
+    /// Notes that a session store has queued the message. Its sender is then never told that there are no responders.
+    pub(super) const fn expect_late_answer(&mut self) {
+        self.is_queued = true;
+    }
+
     /// Returns the state of the request, if other brokers may answer it.
     pub(super) const fn requester(&self) -> Option<&Requester> {
         self.requester.as_ref()
@@ -117,9 +124,10 @@ impl Awaited {
     /// Completes the message after `sessions` sessions here got copies. Returns true if all other targets have already
     /// acknowledged it.
     pub(super) fn close(&mut self, message: &Message<'_>, sessions: usize, batch: &mut Batch) -> bool {
-        // A requester begins with one possible answer, which now stands for the sessions here.
+        // A requester begins with one possible answer, which now stands for the sessions here and the stored ones.
         if let Some(requester) = self.requester.take()
             && sessions == 0
+            && !self.is_queued
             && requester.lose(1)
         {
             reliable::no_responders(&requester, message, batch);

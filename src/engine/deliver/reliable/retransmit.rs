@@ -104,6 +104,8 @@ impl Retransmitter<'_> {
             let Some((broker, orphan)) = orphans.pop_front() else { return orphans.shrink_to_fit() };
             drop(orphans);
             self.batch.work.add(WORK_PUBLISH);
+            // Only the acknowledgement may be lost. The target may have delivered the copy, or queued it for a stored session.
+            orphan.message.requester.iter().for_each(Requester::keep_waiting);
             self.adopt(flow, broker, orphan);
         }
     }

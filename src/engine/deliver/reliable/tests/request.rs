@@ -26,7 +26,7 @@ impl Line {
     }
 }
 
-fn unanswered(got: &[Got]) -> Vec<u64> {
+pub(super) fn unanswered(got: &[Got]) -> Vec<u64> {
     let number = |got: &Got| match got {
         Got::Control(Control::NoResponders(body)) => Some(body.seq),
         _ => None,
@@ -118,4 +118,25 @@ fn requests_are_kept_for_a_moment_and_within_limits() {
     line.carry();
     line.pass(REQUESTS_KEPT_MS);
     assert_eq!(line.kept(), (0, 0));
+}
+
+#[test]
+fn a_request_whose_acknowledgement_is_lost_never_gets_no_responders() {
+    for class in [Class::Ctrl, Class::Bulk] {
+        for queue in [Some("w"), None] {
+            let mut line = Line::new();
+            let mut alice = line.publisher("alice");
+            let mut near = line.client(G, "near");
+            line.say(G, &mut near, queue.map_or_else(|| subscribe(1, "x.>"), |queue| in_group(1, "x.>", queue)));
+            line.request(&mut alice, class, 9);
+            line.carry_one(A_TO_G);
+            assert_eq!(messages(&near.read()), ["x.y=ask"]);
+
+            line.cut = true;
+            incarnations(&line.nodes[A].shared, line.nodes[G].shared.own, 8);
+            line.pass(RELIABLE_TICK_MS);
+            let got = alice.read();
+            assert_eq!((acks(&got), unanswered(&got)), (vec![(9, 0)], vec![]), "{class:?} {queue:?}");
+        }
+    }
 }

@@ -11,6 +11,7 @@ use glocal_core::queue::notes::Note;
 use glocal_core::time::UnixTime;
 
 use super::*;
+use crate::deliver::reliable::tests::request::unanswered;
 
 /// Returns brokers whose site has stored sessions with this interest in `s.>`, and the ports of the home and the site.
 pub(super) fn with_sessions(interest: Interest) -> (Line, Port, Port) {
@@ -179,4 +180,42 @@ fn a_subscription_from_the_time_of_a_full_disk_gets_its_retained_messages_again(
         _ => None,
     };
     assert_eq!(line.requests_at(A).iter().filter_map(needs_values).collect::<Vec<_>>(), [true]);
+}
+
+#[test]
+fn a_request_has_no_responders_only_if_no_stored_session_gets_it() {
+    for interest in [Interest::HERE, Interest::PERSISTENT_AT_PEER] {
+        let (mut line, _home, _site) = with_sessions(interest);
+        let mut client = line.client(A, "alice");
+        line.cut_region_a();
+        line.follow_for(2 * MISSED_MS_MAX);
+        for (class, is_queued) in [(Class::Live, false), (Class::Tele, false), (Class::Ctrl, true), (Class::Bulk, true)]
+        {
+            let mut got =
+                client.send(&mut line.nodes[A], &publish(Some(class), Some(1), "s.a", "_INBOX.q.1", b"order"));
+            let requests = queued(&line);
+            requests.iter().for_each(|request| line.confirm_queued(A, request));
+            got.extend(client.read());
+            assert_eq!(
+                (requests.len() == 1, unanswered(&got).is_empty()),
+                (is_queued, is_queued),
+                "{interest:?} {class:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_queued_request_outlasts_the_last_member_of_a_group() {
+    let (mut line, _home, _site) = with_sessions(Interest::HERE);
+    let mut client = line.client(A, "alice");
+    let mut member = line.client(B, "member");
+    line.say(B, &mut member, in_group(1, "s.>", "w"));
+    client.send(&mut line.nodes[A], &publish(Some(Class::Live), None, "other", "", b"first"));
+    line.carry();
+    member.feed(&mut line.nodes[B], &encode(&Unsubscribe { sid: 1, max: None }.into())).unwrap();
+    client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(1), "s.a", "_INBOX.q.1", b"order"));
+    line.carry();
+    assert_eq!(line.drops(B, Class::Ctrl, DropReason::NoMember), 1);
+    assert_eq!((queued(&line).len(), unanswered(&client.read())), (1, vec![]));
 }
