@@ -65,11 +65,12 @@ pub fn ruled_name(name: &str) -> &str {
     name.strip_prefix(RETAINED_PREFIX).unwrap_or(name)
 }
 
-/// Returns the filter against which access rules are matched. One for retained messages becomes a filter for their names.
+/// Returns the filter against which access rules are matched. One for retained messages becomes a filter for their names, unless
+/// these begin with `$`, as no topic's name does.
 #[must_use]
 pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
     let retained = (filter.tokens().next() == Some(TOKEN)).then(|| retained_names(filter)).flatten();
-    retained.map_or(Cow::Borrowed(filter), Cow::Owned)
+    retained.filter(|names| !names.as_str().starts_with('$')).map_or(Cow::Borrowed(filter), Cow::Owned)
 }
 
 /// Returns a filter for all names whose retained messages `filter` matches, or `None` if it matches none.

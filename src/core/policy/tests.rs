@@ -424,3 +424,25 @@ fn no_client_reads_the_names_of_a_site_or_writes_those_of_copies() {
         assert_eq!(write(&policy, &guest, name), Err(Deny::CrossTenant), "{name}");
     }
 }
+
+#[test]
+fn a_closed_tenant_has_no_name_that_every_client_may_use() {
+    let policy = policy_with(|acme| acme.rules = AgentRule::closing());
+    let alice = principal("acme", "r", "alice", Role::Tenant);
+    let acme = policy.tenants().by_id("acme").unwrap().section();
+    for name in [
+        "$JS.FC.NOBODY",
+        "$JS.plant.FC.NOBODY",
+        "$MQTT.retained.$JS.FC.NOBODY",
+        "$MQTT.retained.$JS.API.GLOCAL.ASK.r.n",
+    ] {
+        assert_eq!(write(&policy, &alice, name).map(drop), Err(Deny::NotInAllowList), "{name}");
+        assert!(
+            policy.authorize(&alice, Read(Filter::qualify(alice.tenant(), name.as_bytes()).unwrap())).is_err(),
+            "{name}"
+        );
+        assert_eq!(acme.check_stored(&alice, &filter(name)), Err(Deny::NotInAllowList), "{name}");
+        assert_eq!(acme.check_delivery(&alice, RawName::parse(name.as_bytes()).unwrap()), Err(Deny::NotInAllowList));
+    }
+    assert_eq!(acme.extent(&alice, false, &filter(">")), crate::access::bundle::Extent::Nothing);
+}

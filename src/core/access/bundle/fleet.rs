@@ -119,6 +119,9 @@ impl AgentRule {
     #[inline]
     #[must_use]
     pub fn filled<'r>(&'r self, principal: &'r Principal) -> Option<Filled<'r>> {
+        if self.is_closing() {
+            return None;
+        }
         let mut filled = Filled::from(&self.filter);
         if self.fleet.has_agent {
             filled.agent = principal.agent()?.as_str();

@@ -281,10 +281,16 @@ impl Section {
 }
 
 /// Returns the name against which rules are matched: that of a retained MQTT message loses its prefix.
+///
+/// No topic has a name that begins with `$`. Such a name keeps the prefix, so that a right on the broker's own names gives none here.
 #[inline]
 pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
     let ruled = ruled_name(name.as_str());
-    if ruled.len() == name.as_str().len() { Ok(name) } else { Ok(RawName::parse(ruled.as_bytes())?) }
+    if ruled.len() == name.as_str().len() || ruled.starts_with('$') {
+        Ok(name)
+    } else {
+        Ok(RawName::parse(ruled.as_bytes())?)
+    }
 }
 
 fn applies(rule: &AgentRule, principal: &Principal) -> bool {
