@@ -88,3 +88,14 @@ pub(in crate::keeper) fn check_expected_site(block: &[u8], own: &str) -> Result<
         None => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_line_of_a_client_continues_the_path() {
+        let stamped = Path(vec!["R@plant".to_owned()]).stamp(b"NATS/1.0\r\n , R@south: x\r\nA: 1\r\n\r\n", "R 1");
+        assert_eq!(stamped, "NATS/1.0\r\nNats-Stream-Source: R 1\r\nGlocal-Path: R@plant\r\nA: 1\r\n\r\n");
+    }
+}

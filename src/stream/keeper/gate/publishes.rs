@@ -12,7 +12,7 @@ use glocal_core::name::RawFilter;
 use super::{Admission, Payment, check_retained, check_write, headers, may_request, sees};
 use crate::config::literal;
 use crate::keeper::publishing::directives::{Directives, Header};
-use crate::keeper::publishing::headers::with_sender;
+use crate::keeper::publishing::headers::{check_lines, with_sender};
 use crate::keeper::reading::search::check_subject;
 use crate::keeper::{Keeper, Operation, Rights, StreamId};
 use crate::rows::Stored;
@@ -95,6 +95,7 @@ impl Keeper {
         operation: &'o Operation,
         directives: &'o Directives<'o>,
     ) -> Result<Publish<'o>, ApiError> {
+        check_lines(&operation.headers)?;
         check_retained_publish(operation, directives)?;
         let publish = Publish { stream, operation, directives, renamed: self.rename(stream, &operation.subject)? };
         directives.present().try_for_each(|header| self.check_header(&publish, header))?;

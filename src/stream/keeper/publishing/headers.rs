@@ -1,7 +1,7 @@
 //! Reads and edits the header blocks of stored messages as bytes. NATS clients may send values that are not UTF-8.
 
 use bytes::Bytes;
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::sender;
 
 use crate::keeper::Rights;
@@ -26,9 +26,25 @@ pub(in crate::keeper) fn without_status(block: &Bytes) -> Bytes {
     }
 }
 
-/// Removes headers in any spelling: some clients ignore the case of a name, and the spaces around it.
+/// Refuses a block in which some clients find a header that the store does not see, so that nobody has checked it. They end a line at a
+/// lone carriage return, or skip a fixed number of bytes instead of the first line.
+pub(in crate::keeper) fn check_lines(block: &[u8]) -> Result<(), ApiError> {
+    let mut lines = block.split(|byte| *byte == b'\n');
+    let is_first_odd = lines.clone().next().is_some_and(|first| !first.starts_with(VERSION) && first.contains(&b':'));
+    let hides_header = |line: &[u8]| line.split(|byte| *byte == b'\r').skip(1).any(|rest| rest.contains(&b':'));
+    if is_first_odd || lines.any(hides_header) {
+        let reason =
+            "malformed headers: the first line must be 'NATS/1.0', and no header may follow a lone carriage return";
+        return Err(ApiError::new(ErrorKind::BadRequest, reason));
+    }
+    Ok(())
+}
+
+/// Removes headers in any spelling: some clients ignore the case of a name and the spaces around it, or end a line at a lone carriage
+/// return.
 pub(in crate::keeper) fn without(block: &Bytes, names: &[&str]) -> Bytes {
-    let is_named = |line: &[u8]| names.iter().any(|name| value_in(line, name).is_some());
+    let has_name = |text: &[u8]| names.iter().any(|name| value_in(text, name).is_some());
+    let is_named = |line: &[u8]| has_name(line) || line.split(|byte| *byte == b'\r').skip(1).any(has_name);
     let lines = || block.split_inclusive(|byte| *byte == b'\n');
     if !lines().skip(1).any(is_named) {
         return block.clone();
@@ -39,9 +55,14 @@ pub(in crate::keeper) fn without(block: &Bytes, names: &[&str]) -> Bytes {
 
 /// Returns the value in a line if that has a header with this name, in any spelling.
 pub(in crate::keeper) fn value_in<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
-    let (found, rest) = line.trim_ascii_start().split_at_checked(name.len())?;
+    let (found, rest) = without_blanks(line).split_at_checked(name.len())?;
     let rest = found.eq_ignore_ascii_case(name.as_bytes()).then_some(rest)?;
-    rest.trim_ascii_start().strip_prefix(b":").map(<[u8]>::trim_ascii)
+    without_blanks(rest).strip_prefix(b":").map(<[u8]>::trim_ascii)
+}
+
+/// Skips all bytes at the front that a client may take for white space. Unicode has more of them than ASCII.
+fn without_blanks(text: &[u8]) -> &[u8] {
+    text.iter().position(u8::is_ascii_graphic).and_then(|at| text.get(at..)).unwrap_or_default()
 }
 
 /// Removes the header `Glocal-Sender`, whoever has written it.
@@ -77,6 +98,20 @@ mod tests {
             ("NATS/1.0 100 Idle Heartbeat\r\nA: 503\r\n\r\n", "NATS/1.0\r\nA: 503\r\n\r\n"),
         ] {
             assert_eq!(without_status(&Bytes::from(block)), expected);
+        }
+    }
+
+    #[test]
+    fn no_reader_finds_a_header_that_the_store_has_not_seen() {
+        for block in ["NATS/1.0\r\nA: b\rGlocal-Path: x\r\n\r\n", "NATS/1.0\rxB: c\r\n\r\n", "0123456789B: c\r\n\r\n"] {
+            assert!(check_lines(block.as_bytes()).is_err(), "{block:?}");
+        }
+        for block in ["", "NATS/1.0 409 a: b\r\nA: b\rc\r\nB: 1:2\n\r\n"] {
+            assert!(check_lines(block.as_bytes()).is_ok(), "{block:?}");
+        }
+        for name in ["A: b\rGlocal-Path", "\u{feff}glocal-path\u{a0}", "\x1cGlocal-Path\r"] {
+            let block = Bytes::from(format!("NATS/1.0\r\n{name}: x\r\nB: 2\r\n\r\n"));
+            assert_eq!(without(&block, &["Glocal-Path"]), "NATS/1.0\r\nB: 2\r\n\r\n", "{name:?}");
         }
     }
 }

@@ -179,7 +179,10 @@ pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: 
         let Some(name) = line.iter().position(|byte| *byte == b':').and_then(|end| line.get(..end)) else { continue };
         let is_replaced = facts.iter().any(|(fact, _)| name == fact.as_bytes());
         let is_dropped = || dropped.iter().any(|start| name.starts_with(start.as_bytes()));
-        if line.ends_with(b"\n") && !is_replaced && !is_dropped() {
+        // Some clients join a line that begins with a space to the one before it.
+        let extends_fact =
+            !facts.is_empty() && out.len() == facts_end && line.first().is_some_and(u8::is_ascii_whitespace);
+        if line.ends_with(b"\n") && !is_replaced && !extends_fact && !is_dropped() {
             out.extend_from_slice(line);
         }
     }

@@ -86,6 +86,8 @@ fn the_headers_of_a_republished_message_have_no_effect_on_the_next_stream() {
     // The path of a client is no way around its conditions.
     let forged = home.publish_with("B", "Glocal-Path: A@home\r\nNats-Expected-Last-Sequence: 1", "x");
     assert_eq!(forged["error"]["err_code"], 10071);
+    assert_eq!(home.publish_with("B", "A: b\rGlocal-Path: A@south", "x")["error"]["code"], 400);
+    assert_eq!(home.count("B"), 3);
 }
 
 #[test]
