@@ -322,7 +322,10 @@ async fn renew_all<'f>(
             match renew_if_needed(&options).await? {
                 Renewal::NotDue(chain) if !force => Ok(Outcome::NotDue(chain)),
                 Renewal::Renewed(chain) => Ok(Outcome::Renewed(chain)),
-                Renewal::NotDue(_) | Renewal::NotRenewable => renew(&options).await.map(Outcome::Renewed),
+                // The clock of this machine says nothing about those of the device and its broker.
+                Renewal::NotDue(_) | Renewal::Waiting(_) | Renewal::NotRenewable => {
+                    renew(&options).await.map(Outcome::Renewed)
+                }
             }
         };
         when_ready(attempt).await

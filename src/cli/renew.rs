@@ -103,7 +103,7 @@ async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Ren
     }
     let attempt = || async {
         match renew_if_needed(&options).await? {
-            Renewal::NotDue(_) if force => renew(&options).await.map(Renewal::Renewed),
+            Renewal::NotDue(_) | Renewal::Waiting(_) if force => renew(&options).await.map(Renewal::Renewed),
             other => Ok(other),
         }
     };
@@ -122,9 +122,18 @@ fn show(out: &mut Out, name: &str, result: &anyhow::Result<Renewal>, json: bool)
     let (state, chain) = match result {
         Ok(Renewal::Renewed(chain)) => ("renewed", Some(chain)),
         Ok(Renewal::NotDue(chain)) => ("not due", Some(chain)),
+        Ok(Renewal::Waiting(chain)) => ("waiting", Some(chain)),
         Ok(Renewal::NotRenewable) => ("not renewable", None),
         Err(_) => ("failed", None),
     };
+    if let Ok(Renewal::Waiting(next)) = result {
+        let text = format!(
+            "{name}: the new certificate begins at {}, so this machine's clock is behind the controller's; the old one stays \
+             until a command or renewal after that time, or until --force",
+            next.name().not_before
+        );
+        complain("warning", &text);
+    }
     let error = result.as_ref().err().map(|error| format!("{error:#}"));
     if json {
         let [expires, due] = [Chain::ends, Chain::due].map(|time| chain.map(|chain| date(time(chain))));

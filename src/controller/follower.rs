@@ -31,7 +31,10 @@ use glocal_node::streams::missing_streams;
 use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle, read_bundle_file, unix_now};
 use rustls_pki_types::ServerName;
 
-use self::credentials::{credentials, first_roots, follow_rekey, new_certificate, of_file, renew, store_successors};
+use self::credentials::{
+    credentials, first_roots, follow_rekey, follow_waiting, new_certificate, of_file, renew, store_successors,
+    take_waiting,
+};
 use crate::directory::{write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
@@ -168,6 +171,13 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
     let Some(defect) = certificate_defect(&chain, &roots).or_else(|| bundle_defect(config, &roots, &chain)) else {
         return Ok(Files::Valid);
     };
+    let successor = take_waiting(config, &chain)?;
+    if successor
+        .as_ref()
+        .is_some_and(|next| certificate_defect(next, &roots).is_none() && bundle_defect(config, &roots, next).is_none())
+    {
+        return Ok(Files::Replaced);
+    }
     wait.borrow_mut().begin(defect);
 
     // There may have been a rekey while the broker was off.
@@ -175,7 +185,8 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
     store_successors(config, &options, &authorities)?;
     let roots = first_roots(config).unwrap_or(roots);
     let mut options = credentials(config, &roots)?;
-    let mut chain = chain;
+    // A successor may be in another file than the one that this configuration names. A new certificate then takes its place.
+    let mut chain = Chain::of(&options)?;
     if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
         chain = new_certificate(config, &options).await?;
         if chain.ends() < unix_now() {
@@ -448,6 +459,12 @@ async fn keep_renewing(context: &Context) {
     let mut pause = LOOK;
     let mut not_before = Time::IMMEDIATELY;
     loop {
+        // A rekey or a new host can leave a waiting certificate, too, so this does not depend on the age of the present one.
+        if let Some(chain) = own_chain(context) {
+            let failure = follow_waiting(context, &chain).await.err();
+            let warning = failure.map(|error| format!("the certificate was not renewed: {error}"));
+            context.controller.enrolment.set_warning("successor", warning);
+        }
         let now = unix_now();
         let is_due = own_chain(context).is_some_and(|chain| now >= chain.due() || now < chain.name().not_before);
         if !is_due {

@@ -35,6 +35,7 @@ mod join;
 mod pin;
 mod renew;
 mod token;
+mod waiting;
 
 pub use address_book::AddressBook;
 #[doc(hidden)]
@@ -44,8 +45,12 @@ pub use controller::{Controller, with_proxy};
 pub use error::EnrollError;
 pub use file::{check_writable, replace_file};
 pub use join::{Applicant, Enrolled, new_key};
+#[doc(hidden)]
+pub use renew::request_certificate;
 pub use renew::{Renewal, keep_renewed, renew, renew_if_due, renew_if_needed, renew_when_refused, request_renewal};
 pub use token::{Secret, Token, TokenError};
+#[doc(hidden)]
+pub use waiting::Waiting;
 
 /// Returns the system time.
 fn now() -> glocal_core::time::UnixTime {

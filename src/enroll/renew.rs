@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use glocal_client::{ConnectOptions, Event, PemSource};
-use glocal_core::limits::{EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
+use glocal_core::limits::{CERTIFICATE_AHEAD_SECONDS_MAX, EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
 use glocal_core::time::UnixTime;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::join::certify;
-use crate::{Authorities, Chain, Controller, EnrollError, est, file, roots_parameter};
+use crate::{Authorities, Chain, Controller, EnrollError, Waiting, est, file, roots_parameter};
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const LOOK: Duration = Duration::from_secs(1);
@@ -25,6 +25,8 @@ pub enum Renewal {
     NotDue(Chain),
     /// The file has this new certificate.
     Renewed(Chain),
+    /// This new certificate has not begun by this machine's clock. The old one stays in the file until a call after that time.
+    Waiting(Chain),
 }
 
 /// Renews a client's certificate for as long as the future runs. Failed attempts are logged as warnings, and repeated.
@@ -39,6 +41,7 @@ pub async fn keep_renewed(options: ConnectOptions) {
                 // Somebody may replace the file meanwhile.
                 chain.due().min(in_seconds(RENEWAL_PAUSE_SECONDS_MAX))
             }
+            Ok(Renewal::Waiting(next)) => next.name().not_before,
             // The pause also grows here, because a wrong clock makes every new certificate look due.
             Ok(Renewal::Renewed(_)) => in_seconds(pause_s),
             Err(error) => {
@@ -101,13 +104,46 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
         Err(EnrollError::NotRenewable(_)) => return Ok(Renewal::NotRenewable),
         other => other?,
     };
-    if chain.controller().is_none() || certificate_file(options).is_none() {
+    let Some(path) = certificate_file(options).filter(|_| chain.controller().is_some()) else {
         return Ok(Renewal::NotRenewable);
-    }
-    if !chain.is_due(crate::now()) {
+    };
+    let now = crate::now();
+    if !chain.is_due(now) {
         return Ok(Renewal::NotDue(chain));
     }
-    renew(options).await.map(Renewal::Renewed)
+    let waiting = Waiting::beside(path);
+    match waiting.successor_of(&chain, now) {
+        Some(next) if next.name().not_before <= now => return install(path, next).map(Renewal::Renewed),
+        // A later start may be the fault of the controller's clock, which somebody may have corrected since.
+        Some(next) if !next.is_ahead(now) && can_wait_for(&chain, &next) => return Ok(Renewal::Waiting(next)),
+        _ => {}
+    }
+
+    check_writable(path)?;
+    let new = match request_certificate(options).await {
+        Err(error @ EnrollError::Untrusted { .. }) => {
+            return follow_rekey(options).await?.map(Renewal::Renewed).ok_or(error);
+        }
+        result => result?,
+    };
+    let now = crate::now();
+    let checked = check_start(&chain, &new, now);
+    if now < new.name().not_before && (checked.is_err() || can_wait_for(&chain, &new)) {
+        // A directory that cannot be written leaves only the choice between the two certificates.
+        if let (Ok(next), Ok(())) = (waiting.keep(&chain, &new, now), &checked) {
+            return Ok(Renewal::Waiting(next));
+        }
+    }
+    checked?;
+    let new = install(path, new)?;
+    Ok(Renewal::Renewed(after_new_issuer(options, &chain, new).await))
+}
+
+/// Returns true if brokers will take `old` until `new` begins, even if this machine's clock is the wrong one. A broker with the same clock
+/// would refuse `new` until then.
+fn can_wait_for(old: &Chain, new: &Chain) -> bool {
+    let (begins, margin) = (new.name().not_before, CERTIFICATE_AHEAD_SECONDS_MAX);
+    old.issuer() == new.issuer() && old.name().not_before < begins && begins.0.saturating_add(margin) < old.ends().0
 }
 
 /// Works as [`renew_if_due`], and otherwise asks the controller if there was a rekey. It then renews early, and updates the file of the
@@ -131,13 +167,21 @@ pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, Enroll
 /// # Errors
 /// [`EnrollError`]. The file is then unchanged.
 pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
-    let issuer = Chain::of(options)?.issuer();
+    let old = Chain::of(options)?;
     match replace_certificate(options).await {
-        // A new issuer means a rekey. The renewal has worked, so a failure to update the roots is left to the next check.
-        Ok(chain) if chain.issuer() != issuer => Ok(follow_rekey(options).await.ok().flatten().unwrap_or(chain)),
+        Ok(new) => Ok(after_new_issuer(options, &old, new).await),
         Err(error @ EnrollError::Untrusted { .. }) => follow_rekey(options).await?.ok_or(error),
         result => result,
     }
+}
+
+/// Follows the rekey that a new issuer shows. Returns the certificate that the file has afterwards.
+async fn after_new_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> Chain {
+    if new.issuer() == old.issuer() {
+        return new;
+    }
+    // The renewal has worked, so a failure to update the roots is left to the next check.
+    follow_rekey(options).await.ok().flatten().unwrap_or(new)
 }
 
 /// Returns the new certificate if a rekey has made one necessary.
@@ -158,11 +202,18 @@ async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<O
 
 async fn replace_certificate(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let path = certificate_file(options).ok_or(EnrollError::NotRenewable("it is not in a file"))?;
-    let of_file = |cause| EnrollError::File { path: path.to_owned(), cause };
-    // The controller must not issue certificates that are thrown away.
-    file::check_writable(path).map_err(of_file)?;
-    let chain = request_renewal(options).await?;
-    file::store(path, &chain.to_pem()).map_err(of_file)?;
+    check_writable(path)?;
+    install(path, request_renewal(options).await?)
+}
+
+/// The controller must not issue certificates that are thrown away.
+fn check_writable(path: &Path) -> Result<(), EnrollError> {
+    file::check_writable(path).map_err(|cause| EnrollError::File { path: path.to_owned(), cause })
+}
+
+fn install(path: &Path, chain: Chain) -> Result<Chain, EnrollError> {
+    file::store(path, &chain.to_pem()).map_err(|cause| EnrollError::File { path: path.to_owned(), cause })?;
+    Waiting::beside(path).discard();
     tracing::info!("the certificate in {} was renewed until {}", path.display(), chain.ends());
     Ok(chain)
 }
@@ -172,6 +223,16 @@ async fn replace_certificate(options: &ConnectOptions) -> Result<Chain, EnrollEr
 /// # Errors
 /// [`EnrollError`].
 pub async fn request_renewal(options: &ConnectOptions) -> Result<Chain, EnrollError> {
+    let new = request_certificate(options).await?;
+    check_start(&Chain::of(options)?, &new, crate::now())?;
+    Ok(new)
+}
+
+/// Works as [`request_renewal`], whenever the new certificate begins.
+///
+/// # Errors
+/// [`EnrollError`].
+pub async fn request_certificate(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let controller = Controller::of(options)?;
     let old = Chain::of(options)?;
     let region = old.name().region.as_ref().ok_or(EnrollError::NotRenewable("it names no region"))?;
@@ -187,13 +248,15 @@ pub async fn request_renewal(options: &ConnectOptions) -> Result<Chain, EnrollEr
         }
     };
     let path = format!("{}?{}", est::path(region, est::RENEW), roots_parameter(&options.root_certificates()?));
-    let new = certify(&controller, &path, &key).await?;
-    let here = crate::now();
-    // A controller whose clock is ahead must not end a certificate that works.
+    certify(&controller, &path, &key).await
+}
+
+/// A controller whose clock is ahead must not end a certificate that works.
+fn check_start(old: &Chain, new: &Chain, here: UnixTime) -> Result<(), EnrollError> {
     if new.is_ahead(here) && here <= old.ends() {
         return Err(EnrollError::NotValidYet { here, begins: new.name().not_before });
     }
-    Ok(new)
+    Ok(())
 }
 
 fn certificate_file(options: &ConnectOptions) -> Option<&Path> {

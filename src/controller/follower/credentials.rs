@@ -2,7 +2,7 @@
 //! replacement of the fabric's CAs.
 
 use glocal_client::{ConnectOptions, PemSource};
-use glocal_enroll::{Authorities, Chain, EnrollError, replace_file, request_renewal, with_proxy};
+use glocal_enroll::{Authorities, Chain, EnrollError, Waiting, replace_file, request_certificate, with_proxy};
 use glocal_fabric::key_files::{read_certificates, read_roots};
 use glocal_fabric::{FileError, pki};
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
@@ -68,17 +68,47 @@ pub(super) fn store_successors(
 
 pub(super) async fn renew(context: &Context) -> Result<(), EnrollError> {
     let chain = new_certificate(&context.config(), &running(context)?).await?;
-    context.reloader.reload(context).await;
-    tracing::info!("the certificate was renewed until {}", chain.ends());
+    put_into_force(context, &chain).await;
     Ok(())
 }
 
-/// Fetches and stores a certificate, unless the broker could not start with it.
+/// Puts a certificate into force that has waited for its start, if that has come.
+pub(super) async fn follow_waiting(context: &Context, current: &Chain) -> Result<(), EnrollError> {
+    if let Some(chain) = take_waiting(&context.config(), current)? {
+        put_into_force(context, &chain).await;
+    }
+    Ok(())
+}
+
+async fn put_into_force(context: &Context, chain: &Chain) {
+    context.reloader.reload(context).await;
+    tracing::info!("the certificate was renewed until {}", chain.ends());
+}
+
+/// Replaces `current` by a certificate that has waited for its start, if that has come. It needs no controller.
+pub(super) fn take_waiting(config: &Config, current: &Chain) -> Result<Option<Chain>, EnrollError> {
+    let now = unix_now();
+    let Some(next) = waiting(config).successor_of(current, now).filter(|next| next.name().not_before <= now) else {
+        return Ok(None);
+    };
+    with_reserve(&config.state_dir, || store_certificate(config, &next))?;
+    Ok(Some(next))
+}
+
+fn waiting(config: &Config) -> Waiting {
+    Waiting::beside(&config.state_dir.join(RENEWED_CERTIFICATE))
+}
+
+/// Fetches and stores a certificate. One that has not begun is an error, because the broker could not start with it. It waits for
+/// [`take_waiting`].
 pub(super) async fn new_certificate(config: &Config, options: &ConnectOptions) -> Result<Chain, EnrollError> {
-    let chain = request_renewal(options).await?;
-    let (here, begins) = (unix_now(), chain.name().not_before);
-    if here < begins {
-        return Err(EnrollError::NotValidYet { here, begins });
+    let chain = request_certificate(options).await?;
+    let here = unix_now();
+    if here < chain.name().not_before {
+        let (waiting, current) = (waiting(config), Chain::of(options)?);
+        let of_waiting = |cause| EnrollError::File { path: waiting.path().to_owned(), cause };
+        let kept = with_reserve(&config.state_dir, || waiting.keep(&current, &chain, here).map_err(of_waiting))?;
+        return Err(EnrollError::NotValidYet { here, begins: kept.name().not_before });
     }
     with_reserve(&config.state_dir, || store_certificate(config, &chain))?;
     Ok(chain)
@@ -87,10 +117,11 @@ pub(super) async fn new_certificate(config: &Config, options: &ConnectOptions) -
 /// Replaces the configured certificate. A service cannot write to its configuration, so it uses `state_dir` instead.
 fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> {
     let pem = chain.to_pem();
-    if replace_file(&config.node_certificate, pem.as_bytes()).is_ok() {
-        return Ok(());
+    if replace_file(&config.node_certificate, pem.as_bytes()).is_err() {
+        write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)?;
     }
-    write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)
+    waiting(config).discard();
+    Ok(())
 }
 
 pub(super) fn of_file(error: FileError) -> EnrollError {

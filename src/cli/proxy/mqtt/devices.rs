@@ -175,7 +175,7 @@ impl Devices {
                 // The plan may have made this name an administrator since the last check.
                 Ok(Renewal::Renewed(chain)) => drop(self.check_rights(&login.name, &chain).await),
                 Ok(Renewal::NotDue(_)) => current.extend(trust_of(&options)),
-                Ok(Renewal::NotRenewable) => {}
+                Ok(Renewal::NotRenewable | Renewal::Waiting(_)) => {}
                 Err(error) => {
                     has_controller = !error.is_transient();
                     self.report.failed_renewals.fetch_add(1, Ordering::Relaxed);
