@@ -200,7 +200,7 @@ declare -A NEEDS=(
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto faketime'
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
-    [usage_test]='python node jq' [export_test]=jq [figures_test]=python
+    [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
@@ -215,7 +215,7 @@ SECOND_SUITES=(
     cell_commands_test lone_cell_test                     # beside cell_test
     one_way_loss_test                                     # beside federation_failover_test
     released_names_test                                   # beside the module 'samples'
-    {migrate,on_call,page,status}_test                    # beside the tests of their crates
+    {late_answers,migrate,on_call,page,status}_test       # beside the tests of their crates
     # Beside the commands in their guides:
     {buckets,forward,http,recovery,routine,sealed_tenant,services}_test
 )

@@ -1,13 +1,19 @@
 //! `glocal usage`: what each tenant has sent, got and stored in a month or some days.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_core::limits::USAGE_DAYS_MAX;
+use glocal_core::name::NodeId;
 use glocal_core::usage::{By, Day};
 use glocal_enroll::{Chain, api};
 use glocal_fabric::apply::now;
+use glocal_fabric::words::some;
+use glocal_node::controller::brokers::{BrokerState, BrokerStatus};
+use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::status::Status;
 use glocal_node::usage::{Question, Report, ReportRow, report};
 use serde_json::{Value, json};
 
@@ -15,7 +21,7 @@ use super::control::tenant_id;
 use super::output::{Out, complain};
 use super::spreadsheet::cell;
 use super::token::{Actor, ActorArgs, call};
-use super::usage;
+use super::{socket, usage};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,10 +32,10 @@ Examples:
   glocal usage --here                                 only this machine's broker; needs no controller
 
 On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own tenant, as its
-administrator. Days are those of UTC. The figures of today are about a minute old, and older for a broker
-that is off or cut off.
+administrator. Days are those of UTC. The figures of today are about a minute old.
 
-Exit codes: 0 all finished days are complete, 1 days are missing or marked, or the report has failed, 2 wrong usage.";
+Exit codes: 0 all is counted; 1 days are missing or marked, today lacks a broker that is out of reach, or the
+report has failed; 2 wrong usage.";
 
 /// Number of gaps that the warnings name.
 const GAPS_SHOWN: usize = 20;
@@ -131,7 +137,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
     out.flush()?;
     tell(&report);
-    Ok(if report.gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.gaps.is_empty() && report.silent.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn fetch(args: &Args) -> anyhow::Result<Report> {
@@ -141,8 +147,16 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
         let own =
             installation.configured_node()?.context("this machine has no broker; name its directory with --dir")?;
         let (only, today) = (args.tenant.clone(), Day::of(now()));
-        let question =
-            Question { from, to, today, by, only, removals: BTreeMap::new(), expected: BTreeSet::from([own.clone()]) };
+        let question = Question {
+            from,
+            to,
+            today,
+            by,
+            only,
+            removals: BTreeMap::new(),
+            expected: BTreeSet::from([own.clone()]),
+            planned: None,
+        };
         return report(&installation.dir, &own, question).with_context(|| installation.dir.display().to_string());
     }
     match args.actor.actor()? {
@@ -156,17 +170,34 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
             call(&options, async |controller| controller.get(&path).await)
         }
         Actor::Operator(control) => control.installation.as_owner(|| {
+            let is_silent = silence(&control.installation.socket());
             control.decide(|issuer| {
-                let mut report = issuer.usage(&control.installation.dir, (from, to), by, None)?;
+                let usage = |only| issuer.usage(&control.installation.dir, (from, to), by, only, &is_silent);
+                let mut report = usage(None)?;
                 if let Some(name) = &args.tenant {
                     // A removed tenant still gets its last bill.
                     let has_rows = report.rows.iter().any(|row| row.tenant == *name);
                     let id = if has_rows { name.clone() } else { tenant_id(issuer.plan, name)?.to_string() };
                     report.rows.retain(|row| row.tenant == id);
+                    // The brokers of other tenants take nothing from these figures.
+                    if let Some(tenant) = issuer.plan.tenant(&id).filter(|_| !report.rows.iter().any(|row| row.removed))
+                    {
+                        report = usage(Some(&tenant.id))?;
+                    }
                 }
                 Ok(report)
             })
         }),
+    }
+}
+
+/// Returns a function that tells if the controller with this socket misses a broker. One that does not run misses all.
+fn silence(socket: &Path) -> impl Fn(&NodeId) -> bool + use<> {
+    let status = socket::ask::<Status>(socket, &Request::Status(None)).ok();
+    move |broker| {
+        let is_missed =
+            |one: &BrokerStatus| one.broker == broker.to_string() && matches!(one.state, BrokerState::Silent);
+        status.as_ref().is_none_or(|status| status.brokers.iter().any(is_missed))
     }
 }
 
@@ -199,9 +230,15 @@ fn tell(report: &Report) {
         if report.ongoing { "; today is not over, and has what the brokers have reported so far" } else { "" };
     let since = report.counted_since.as_ref().map(|day| format!("; the records begin on {day}")).unwrap_or_default();
     complain("note", &format!("{state} from {from} to {to} in UTC{since}{ongoing}"));
+    if !report.silent.is_empty() {
+        let brokers = some(report.silent.iter().cloned());
+        complain("warning", &format!("today lacks the latest counts of brokers that are out of reach: {brokers}"));
+    }
     for gap in report.gaps.iter().take(GAPS_SHOWN) {
         let days = if gap.from == gap.to { gap.from.clone() } else { format!("{} to {}", gap.from, gap.to) };
-        let (kind, cause) = if gap.marked {
+        let (kind, cause) = if gap.removed {
+            ("marked", "was removed before it had sent its last counts, so its figures may be too low")
+        } else if gap.marked {
             ("marked", "was killed or restored, so its figures may be too low")
         } else {
             ("missing", "has not sent all its records; it is off, cut off, or runs a release before 0.8.0")

@@ -15,7 +15,7 @@ pub use day::Day;
 pub use record::{Ending, Heading, Record, RecordError, Row, split_records};
 pub use summary::{By, Gap, GapKind, Sum, Summary};
 
-use crate::name::prefix::STREAMS_PREFIX;
+use crate::home::is_request;
 
 /// A count that only grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,13 +115,12 @@ impl Tally {
     }
 }
 
-/// Returns false for the names of requests to a store, acknowledgements and advisories. A write to a bucket at a site is no such request.
+/// Returns false for the names that only a store reads: requests, acknowledgements and flow control. A write to a bucket at a site is no
+/// such request.
 #[inline]
 #[must_use]
 pub fn is_counted(name: &str) -> bool {
-    let Some(rest) = name.strip_prefix(STREAMS_PREFIX) else { return true };
-    let after_api = rest.split_once("API.").map_or("", |(_, after)| after);
-    after_api.starts_with("$KV.") || after_api.starts_with("$O.")
+    !is_request(name)
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use glocal_core::count::ClassCounters;
 use glocal_core::delivery::reliable::outgoing::{Groups, Step};
-use glocal_core::home::may_be_stored;
+use glocal_core::home::{EVENT_PREFIX, may_be_stored};
 use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::{Class, Destination, QueueGroup};
+use glocal_core::name::{ADVISORY_TOKEN, Class, Destination, INBOX_TOKEN, QueueGroup, REPLY_TOKEN};
 use glocal_core::tenant::Tenant;
 use glocal_core::usage::is_counted;
 use smallvec::SmallVec;
@@ -100,8 +100,20 @@ impl<'m> Message<'m> {
         let name = self.destination.raw().as_str();
         match self.shown {
             Some(subject) => !subject.is_empty(),
-            // Brokers answer inquiries and administrators at reply subjects.
-            None => is_counted(name) && (!self.sender.is_nameless() || may_be_stored(self.destination.raw())),
+            None => is_counted(name) && !self.is_of_broker(),
+        }
+    }
+
+    /// Returns true for an advisory, and for a broker's answer to an inquiry or to an administrator.
+    fn is_of_broker(&self) -> bool {
+        if !self.sender.is_nameless() {
+            return false;
+        }
+        let name = self.destination.raw();
+        match name.tokens().next() {
+            Some(REPLY_TOKEN | INBOX_TOKEN) => true,
+            Some(ADVISORY_TOKEN) => self.destination.class() == Class::Ctrl,
+            _ => name.as_str().starts_with(EVENT_PREFIX),
         }
     }
 

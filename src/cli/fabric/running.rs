@@ -25,6 +25,7 @@ use crate::output::{Out, complain, note};
 use crate::{WithHint as _, sites, usage};
 
 pub(super) mod apply;
+mod last_usage;
 mod region;
 mod site;
 

@@ -1,5 +1,7 @@
 //! Sends a broker's records of usage to its controller: each finished one once, and the present one when it has changed. Behind a metered
 //! edge, there is one call a day.
+//!
+//! After the clients of a whole region were revoked, the present record is sent in any case. The removal of the region waits for it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -24,6 +26,8 @@ struct Sent {
     finished: Option<BTreeSet<String>>,
     /// The open record, and the time before which a change of it is not sent.
     open: Option<(Heading, Instant)>,
+    /// Version of the last revocation of a region after which it has got the open record.
+    settled: u64,
 }
 
 /// Records for one call.
@@ -81,7 +85,10 @@ async fn send(context: &Context, sent: &mut Sent, is_metered: bool) -> Result<()
     known.retain(|name| *name >= from);
 
     let lacking = Vec::from_iter(own.difference(&known).cloned());
-    let open = sent.open;
+    // This is read before the record, which so has at least the counts up to that version.
+    let settled = context.controller.enrolment.usage_settled.load(Ordering::Relaxed);
+    let is_awaited = settled != sent.settled;
+    let open = sent.open.filter(|_| !is_awaited);
     let collect = tokio::task::spawn_blocking(move || collect(&shelf, lacking, open, is_metered));
     let upload = collect.await.map_err(std::io::Error::other).flatten().map_err(of_files)?;
     if upload.text.is_empty() {
@@ -89,7 +96,12 @@ async fn send(context: &Context, sent: &mut Sent, is_metered: bool) -> Result<()
         return Ok(());
     }
     let pause = Duration::from_secs(upload.text.len() as u64 / USAGE_UPLOAD_BYTES_PER_SECOND);
+    let settles = is_awaited && upload.open.is_some();
+    let path = if settles { format!("{path}&settled={settled}") } else { path };
     let answer = controller()?.post_bytes(&path, upload.text.into_bytes()).await?;
+    if settles {
+        sent.settled = settled;
+    }
     known.extend(upload.finished);
     // Another number means that the controller was restored.
     let held = serde_json::from_slice::<usize>(&answer).ok();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use glocal_core::limits::USAGE_DAYS_MAX;
-use glocal_core::name::TenantId;
+use glocal_core::name::{NodeId, TenantId};
 use glocal_core::usage::{By, Day};
 use glocal_fabric::FileError;
 use glocal_fabric::plan::NodePlan;
@@ -13,7 +13,7 @@ use super::{Issuer, Refusal};
 use crate::directory::reports;
 
 impl Issuer<'_> {
-    /// Returns the usage from one day to another. `state_dir` is the controller's.
+    /// Returns the usage from one day to another. `state_dir` is the controller's. `is_silent` tells if another broker is out of reach.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -23,6 +23,7 @@ impl Issuer<'_> {
         (from, to): (Day, Day),
         by: By,
         only: Option<&TenantId>,
+        is_silent: impl Fn(&NodeId) -> bool,
     ) -> Result<Report, Refusal> {
         if !usize::try_from(to.0 - from.0).is_ok_and(|days| days < USAGE_DAYS_MAX) {
             return Err(Refusal::Invalid(format!("a report has 1 to {USAGE_DAYS_MAX} days")));
@@ -40,7 +41,11 @@ impl Issuer<'_> {
             only: only.map(ToString::to_string),
             removals: self.directory.removed()?.times().clone(),
             expected: self.plan.nodes.iter().filter(serves).filter(has_run).map(|node| node.id.clone()).collect(),
+            planned: Some(self.plan.nodes.iter().map(|node| node.id.clone()).collect()),
         };
-        Ok(report(state_dir, &own.id, question).map_err(FileError::at(state_dir))?)
+        let has_today = (from..=to).contains(&question.today);
+        let silent = question.expected.iter().filter(|broker| has_today && **broker != own.id && is_silent(broker));
+        let silent = silent.map(ToString::to_string).collect();
+        Ok(Report { silent, ..report(state_dir, &own.id, question).map_err(FileError::at(state_dir))? })
     }
 }

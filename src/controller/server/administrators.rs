@@ -175,5 +175,9 @@ pub(super) async fn usage(call: Call) -> Result<Response, Refusal> {
     };
     let state_dir = call.controller.context.config().state_dir.clone();
     let queue = Queue::Tokens(tenant.clone());
-    call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.usage(&state_dir, days, by, Some(&tenant))?))).await
+    let reached = call.controller.context.control.reached().await;
+    let is_silent = move |broker: &NodeId| !reached.contains_key(broker);
+    call.controller
+        .decide_in(queue, move |issuer| Ok(json(&issuer.usage(&state_dir, days, by, Some(&tenant), is_silent)?)))
+        .await
 }

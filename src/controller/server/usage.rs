@@ -28,6 +28,7 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let (broker, from, turn) = admit(&call).await?;
     let body = call.body(USAGE_RECORD_BYTES_MAX).await?;
     let shelf = Shelf::of(&call.controller.context.config().state_dir, &broker);
+    let settled = call.parameter("settled").and_then(|version| version.parse().ok());
     let store = move || {
         let _turn = turn;
         let malformed = || Refusal::Invalid("the records are malformed, too many, or of a later release".to_owned());
@@ -39,6 +40,7 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
         }
         let records = texts.into_iter().map(Record::parse).collect::<Result<Vec<_>, _>>().map_err(|_| malformed())?;
         records.into_iter().try_for_each(|record| shelf.put(record)).map_err(of_shelf)?;
+        settled.map_or(Ok(()), |version| shelf.set_settled(version)).map_err(of_shelf)?;
         if let deleted @ 1.. = shelf.keep_within_limits().map_err(of_shelf)? {
             tracing::warn!(
                 "the {deleted} oldest records of the usage at {broker} are deleted, because they are above their limit"

@@ -120,5 +120,9 @@ fn a_tenant_sees_neither_another_nor_a_removed_one_with_its_name() {
 #[test]
 fn only_requests_to_stores_do_not_count() {
     assert!(["a", "$KV.b.k", "$JS.plant.API.$KV.b.k", "_INBOX.x"].into_iter().all(is_counted));
-    assert!(!["$JS.API.DIRECT.GET.KV_b.$KV.b.k", "$JS.ACK.s.c", "$JS.EVENT.ADVISORY.x"].into_iter().any(is_counted));
+    assert!(
+        ["$JS.data.x", "$JS.EVENT.x", "$JS.API", "$JS.data.x.API.y", "$JS.plant.ACK.x"].into_iter().all(is_counted)
+    );
+    let requests = ["$JS.API.DIRECT.GET.KV_b.$KV.b.k", "$JS.ACK.s.c", "$JS.FC.CREDIT", "$JS.plant.API.INFO"];
+    assert!(!requests.into_iter().any(is_counted));
 }

@@ -40,6 +40,8 @@ pub struct Enrolment {
     is_settling: AtomicBool,
     /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
     pub health_to: AtomicU64,
+    /// Version of the last bundle that has revoked a whole region, once the usage of the revoked clients is saved; or 0.
+    pub usage_settled: AtomicU64,
     /// Present once this broker's controller has started.
     pub records: OnceLock<Box<dyn Records>>,
     /// Certificates that this controller has issued for a token.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::access::bundle::Revocation;
@@ -25,6 +26,8 @@ use crate::trust::unix_now;
 const APPENDED_BYTES: usize = 256 * 1024;
 /// Interval at which the task looks for a new day or a new bundle.
 const LOOK: Duration = Duration::from_secs(1);
+/// Time in which the sessions of revoked clients end, in milliseconds.
+const SETTLE_MS: u64 = 1_500;
 
 /// Handle of a broker's record.
 #[derive(Clone, Debug)]
@@ -42,6 +45,15 @@ struct State {
     refusals: BTreeMap<TenantKey, u64>,
     since: BTreeMap<TenantKey, i64>,
     has_failed: bool,
+}
+
+/// Result of a sample.
+#[derive(Clone, Copy, Debug)]
+enum Sampled {
+    Saved,
+    Unsaved,
+    /// The clients of a whole region were revoked since the previous sample. Some may still be counting.
+    NewRevocation,
 }
 
 fn random_id() -> u32 {
@@ -84,6 +96,7 @@ impl Meter {
         let mut known = circumstances();
         // The first sample has the stored bytes.
         let mut due = context.clock.now();
+        let mut is_settling = false;
         loop {
             tokio::time::sleep(LOOK).await;
             let present = circumstances();
@@ -94,9 +107,20 @@ impl Meter {
             due = context.clock.now().plus_millis(if present.0 == known.0 { USAGE_SAMPLE_MS } else { 0 });
             known = present;
             let survey = context.streams.survey().await;
-            let (meter, context) = (self.clone(), context.clone());
-            let sample = move || meter.0.lock().sample(&context, survey.as_ref(), Some(present.0));
-            let _ = tokio::task::spawn_blocking(sample).await;
+            let (meter, own) = (self.clone(), context.clone());
+            let sample = move || meter.0.lock().sample(&own, survey.as_ref(), Some(present.0));
+            match tokio::task::spawn_blocking(sample).await {
+                // The region may be that of this broker, whose removal then waits for its last counts.
+                Ok(Sampled::NewRevocation) => {
+                    is_settling = true;
+                    due = due.min(context.clock.now().plus_millis(SETTLE_MS));
+                }
+                Ok(Sampled::Saved) if is_settling => {
+                    is_settling = false;
+                    context.controller.enrolment.usage_settled.store(present.1, Ordering::Relaxed);
+                }
+                Ok(Sampled::Saved | Sampled::Unsaved) | Err(_) => {}
+            }
         }
     }
 
@@ -130,10 +154,11 @@ fn since_of(tenant: &Tenant) -> i64 {
 
 impl State {
     /// Without `today`, the record ends.
-    fn sample(&mut self, context: &Context, survey: Option<&Survey>, today: Option<Day>) {
+    fn sample(&mut self, context: &Context, survey: Option<&Survey>, today: Option<Day>) -> Sampled {
         if self.record.heading.ending != Ending::Open {
-            return;
+            return Sampled::Unsaved;
         }
+        let mut has_new_revocation = false;
         let mut edges = BTreeMap::<TenantKey, BTreeMap<String, u64>>::new();
         for link in context.shared.links().iter() {
             for (tenant, bytes) in link.inbox().with(|lanes| lanes.take_sent()) {
@@ -155,10 +180,9 @@ impl State {
                 edges: edges.remove(&key).unwrap_or_default(),
             };
             // These counts are from before a change of the bundle.
-            let since = match since_of(tenant) {
-                0 => self.since.remove(&key),
-                since => self.since.insert(key, since),
-            };
+            let present = since_of(tenant);
+            let since = if present == 0 { self.since.remove(&key) } else { self.since.insert(key, present) };
+            has_new_revocation |= present > since.unwrap_or(0);
             if row != Row::default() {
                 self.record.add(tenant.id().as_str(), since.unwrap_or(0), row);
             }
@@ -167,6 +191,11 @@ impl State {
             self.end_record(today);
         }
         self.save();
+        match (has_new_revocation, self.has_failed) {
+            (true, _) => Sampled::NewRevocation,
+            (false, true) => Sampled::Unsaved,
+            (false, false) => Sampled::Saved,
+        }
     }
 
     fn count_refusals(&mut self, tenant: &Tenant) {

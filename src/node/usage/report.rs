@@ -6,7 +6,7 @@ use std::path::Path;
 
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
-use glocal_core::usage::{By, Day, FIGURES, GapKind, Sum, Summary};
+use glocal_core::usage::{By, Day, Ending, FIGURES, GapKind, Record, Sum, Summary};
 use serde::{Deserialize, Serialize};
 
 use super::Shelf;
@@ -28,6 +28,8 @@ pub struct Question {
     pub removals: BTreeMap<String, UnixTime>,
     /// Brokers that should have records up to today.
     pub expected: BTreeSet<NodeId>,
+    /// All brokers of the fabric, if they are known. Any other one was removed, and sends no more records.
+    pub planned: Option<BTreeSet<NodeId>>,
 }
 
 /// Usage of some days. It is the JSON of `glocal usage`.
@@ -45,6 +47,9 @@ pub struct Report {
     pub rows: Vec<ReportRow>,
     /// Days whose figures may be too low.
     pub gaps: Vec<ReportGap>,
+    /// Brokers that are out of reach now, if the days include today. Their latest counts are missing.
+    #[serde(default)]
+    pub silent: Vec<String>,
 }
 
 /// Usage of one tenant, or a part of it.
@@ -69,6 +74,9 @@ pub struct ReportGap {
     pub broker: String,
     /// True if counts are lost. Otherwise they may still come.
     pub marked: bool,
+    /// True if they are lost because the broker was removed before it had sent them.
+    #[serde(default)]
+    pub removed: bool,
     /// First day.
     pub from: String,
     /// Last day.
@@ -100,11 +108,31 @@ struct Source {
     names: Vec<(Day, String)>,
     /// Day and text of the record in which this broker counts.
     current: Option<(Day, String)>,
+    /// Names of the unfinished copies that are whole.
+    closed: BTreeSet<String>,
 }
 
 impl Source {
     fn days(&self) -> impl Iterator<Item = Day> {
         self.names.iter().chain(&self.current).map(|(day, _)| *day)
+    }
+
+    /// Returns the text of a record, or an empty one if it cannot be read.
+    fn text(&self, name: &str) -> String {
+        // An upload may have finished an open record meanwhile.
+        let text =
+            self.shelf.text(name).or_else(|_| self.shelf.text(name.trim_end_matches(".open"))).unwrap_or_default();
+        let Some(Ok(mut record)) = self.closed.contains(name).then(|| Record::parse(&text)) else { return text };
+        record.heading.ending = Ending::Stopped;
+        record.text()
+    }
+
+    /// Returns true for a day between the removal of the broker and the first record of another one with its name.
+    fn is_absent(&self, day: Day) -> bool {
+        let earlier = self.names.partition_point(|(other, _)| *other <= day);
+        let Some((last_day, _)) = earlier.checked_sub(1).and_then(|last| self.names.get(last)) else { return false };
+        let prefix = format!("{last_day}.");
+        *last_day < day && earlier < self.names.len() && self.closed.iter().any(|name| name.starts_with(&prefix))
     }
 }
 
@@ -115,11 +143,11 @@ fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::R
     let names = shelf.list()?;
     let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.heading.name()));
     let current = current.map(|record| (record.heading.day, record.text()));
-    let mut sources = vec![Source { broker: own.clone(), shelf, names, current }];
+    let mut sources = vec![Source { broker: own.clone(), shelf, names, current, closed: BTreeSet::new() }];
     let others: BTreeSet<_> = Shelf::brokers(state_dir)?.into_iter().chain(expected.iter().cloned()).collect();
     for broker in others.into_iter().filter(|broker| broker != own) {
         let shelf = Shelf::of(state_dir, &broker);
-        sources.push(Source { broker, names: shelf.list()?, shelf, current: None });
+        sources.push(Source { broker, names: shelf.list()?, closed: shelf.closed()?, shelf, current: None });
     }
     Ok(sources)
 }
@@ -129,18 +157,16 @@ fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::R
 /// # Errors
 /// The error of a directory. A record that cannot be read marks its day.
 pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<Report> {
-    let Question { from, to, today, by, only, removals, expected } = question;
+    let Question { from, to, today, by, only, removals, expected, planned } = question;
     let sources = sources(state_dir, own, &expected)?;
     let is_narrow = only.is_some();
     let mut summary = Summary::new(by, only, removals);
     let mut shown = BTreeSet::new();
     for day in from.through(to) {
-        for Source { broker, shelf, names, current } in &sources {
+        for source @ Source { broker, names, current, .. } in &sources {
             let first = names.partition_point(|(other, _)| *other < day);
             let of_day = names.iter().skip(first).take_while(|(other, _)| *other == day);
-            // An upload may have finished an open record meanwhile.
-            let read = |name: &str| shelf.text(name).or_else(|_| shelf.text(name.trim_end_matches(".open")));
-            let texts = of_day.map(|(_, name)| read(name).unwrap_or_default());
+            let texts = of_day.map(|(_, name)| source.text(name));
             for text in texts.chain(current.clone().filter(|(other, _)| *other == day).map(|(_, text)| text)) {
                 if summary.add(&broker.to_string(), day, &text) {
                     shown.insert(broker);
@@ -159,10 +185,12 @@ pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<
         let Some(last) = last else { continue };
         let days = first.unwrap_or(began).max(from).through(last.min(to));
         // A clock that was ahead leaves records of days that have not come yet.
-        let days = days.filter(|day| *day <= today);
+        let days = days.filter(|day| *day <= today && !source.is_absent(*day));
+        let is_removed = planned.as_ref().is_some_and(|planned| !planned.contains(&source.broker));
         gaps.extend(summary.gaps(&source.broker.to_string(), days, latest, today).into_iter().map(|gap| ReportGap {
             broker: gap.broker,
-            marked: gap.kind == GapKind::Marked,
+            marked: gap.kind == GapKind::Marked || is_removed,
+            removed: gap.kind == GapKind::Missing && is_removed,
             from: gap.from.to_string(),
             to: gap.to.to_string(),
         }));
@@ -174,5 +202,45 @@ pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<
         ongoing: to >= today,
         rows: summary.finish().into_iter().map(|sum| row(sum, by)).collect(),
         gaps,
+        silent: Vec::new(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_day_of_a_removed_broker_is_whole_only_if_it_was_closed() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let [own, gone] = ["hq/b", "plant/b"].map(|name| NodeId::parse(name).unwrap());
+        let gaps = || {
+            let question = Question {
+                from: Day(10),
+                to: Day(19),
+                today: Day(20),
+                by: By::Tenant,
+                only: None,
+                removals: BTreeMap::new(),
+                expected: BTreeSet::new(),
+                planned: Some(BTreeSet::from([own.clone()])),
+            };
+            let gaps = report(state_dir.path(), &own, question).unwrap().gaps;
+            Vec::from_iter(gaps.into_iter().map(|gap| (gap.marked, gap.removed)))
+        };
+        let shelf = Shelf::of(state_dir.path(), &gone);
+        let mut record = Record::new(Day(11), 1);
+        shelf.put(record.clone()).unwrap();
+        assert_eq!(gaps(), [(true, true)]);
+
+        shelf.close().unwrap();
+        record.heading.revision += 1;
+        shelf.put(record).unwrap();
+        assert_eq!(gaps(), [], "a late upload changes nothing");
+
+        let mut of_namesake = Record::new(Day(15), 2);
+        of_namesake.heading.ending = Ending::Stopped;
+        shelf.put(of_namesake).unwrap();
+        assert_eq!(gaps(), [], "no broker had the name in between");
+    }
 }

@@ -1,7 +1,8 @@
 //! The files with the records of one broker: its own, or their copies at the controller.
 //!
 //! A finished record is `<day>.<id>`, and never changes. The broker appends to `current`, and the controller keeps its copy of that as
-//! `<day>.<id>.open`.
+//! `<day>.<id>.open`. A removed broker never finishes its last record. If that is known to be whole, the empty file `closed-<day>-<id>`
+//! says so, which no late upload can undo.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,6 +18,8 @@ pub const DIRECTORY: &str = "usage";
 const CURRENT: &str = "current";
 const BROKERS: &str = "brokers";
 const OPEN: &str = ".open";
+const SETTLED: &str = "settled";
+const CLOSED: &str = "closed-";
 
 /// Directory with the records of one broker.
 #[derive(Clone, Debug)]
@@ -33,6 +36,12 @@ impl Shelf {
     #[must_use]
     pub fn of(state_dir: &Path, broker: &NodeId) -> Self {
         Self(state_dir.join(DIRECTORY).join(BROKERS).join(broker.to_string()))
+    }
+
+    /// Returns true if the shelf has ever got a record.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.0.exists()
     }
 
     /// Returns the brokers of which there are copies.
@@ -108,6 +117,39 @@ impl Shelf {
         let is_open = record.heading.ending == Ending::Open;
         self.write(&self.0.join(if is_open { &open_name } else { &name }), &record.text())?;
         if had_open && !is_open { glocal_files::remove(&self.0.join(open_name)) } else { Ok(()) }
+    }
+
+    /// Notes that the copies have all counts of the clients that the bundle with this version has revoked.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn set_settled(&self, version: u64) -> io::Result<()> {
+        self.write(&self.0.join(SETTLED), &format!("{version}\n"))
+    }
+
+    /// Returns the version of [`Self::set_settled`], or 0.
+    #[must_use]
+    pub fn settled(&self) -> u64 {
+        self.text(SETTLED).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+    }
+
+    /// Notes that the latest unfinished copy is whole, because its broker was removed after it had sent its last counts.
+    ///
+    /// # Errors
+    /// The error of the file system.
+    pub fn close(&self) -> io::Result<()> {
+        let all = self.list()?;
+        let latest = all.iter().rev().find_map(|(_, name)| name.strip_suffix(OPEN));
+        latest.map_or(Ok(()), |name| self.write(&self.0.join(format!("{CLOSED}{}", name.replace('.', "-"))), ""))
+    }
+
+    /// Returns the names of the copies that [`Self::close`] has marked.
+    pub(super) fn closed(&self) -> io::Result<BTreeSet<String>> {
+        let copy = |mark: &String| {
+            let (day, id) = mark.strip_prefix(CLOSED)?.rsplit_once('-')?;
+            Some(format!("{day}.{id}{OPEN}"))
+        };
+        Ok(names_in(&self.0)?.iter().filter_map(copy).collect())
     }
 
     pub(super) fn write(&self, file: &Path, text: &str) -> io::Result<()> {

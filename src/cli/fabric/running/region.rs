@@ -18,6 +18,7 @@ use glocal_fabric::bundle::Revocations;
 use glocal_fabric::plan::TenantPlan;
 use serde_json::json;
 
+use super::last_usage::LastUsage;
 use super::{RemoveArgs, confirm};
 use crate::control::{Control, advised};
 use crate::fabric::caution::status_of_home;
@@ -49,13 +50,15 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     let turn = control.turn()?;
     let changed = turn.revoke(revocations(control, old, region)?, control.change()).map_err(advised)?;
     drop(turn);
-    let mut left = control.spread(&changed)?.lacking(old, None);
-    left.retain(|broker| broker.split('/').next() == Some(region.as_str()));
-    let mut left: Vec<_> = left.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
+    let last_usage = LastUsage::of(control, old, region, changed.applied.bundle_version);
+    let mut silent = control.spread(&changed)?.lacking(old, None);
+    silent.retain(|broker| broker.split('/').next() == Some(region.as_str()));
+    let mut left: Vec<_> = silent.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
     if left.is_empty() {
         left = await_sites(control, old, region, args.common.change.wait.wait.unwrap_or(PATIENCE));
     }
     check(left, args.force, "the clients are revoked, and the brokers stay")?;
+    last_usage.wait(&silent);
 
     // A client may have joined meanwhile.
     let turn = control.turn()?;
@@ -65,6 +68,7 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
         Change { plan: Some(draft.text()), revocations: revocations(control, old, region)?, ..control.change() };
     let changed = turn.apply(change).map_err(advised)?;
     drop(turn);
+    last_usage.close();
     for node in old.nodes.iter().filter(|node| node.id.region() == region) {
         complain("note", &format!("stop {}, and erase its disk", node.id));
     }

@@ -47,7 +47,8 @@ fn rows(context: &Context) -> Result<Vec<ReportRow>, String> {
     let today = Day::of(unix_now());
     let (from, to) = today.month();
     let removals = context.controller.enrolment.records.get().map(|records| records.removals()).unwrap_or_default();
-    let question = Question { from, to, today, by: By::Tenant, only: None, removals, expected: BTreeSet::new() };
+    let question =
+        Question { from, to, today, by: By::Tenant, only: None, removals, expected: BTreeSet::new(), planned: None };
     let report = report(&context.config().state_dir, &context.shared.node, question);
     Ok(report.map_err(|error| format!("the records of usage cannot be read: {error}"))?.rows)
 }
