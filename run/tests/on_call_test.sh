@@ -163,6 +163,8 @@ check 'a superuser sees all tenants that are not sealed against its broker' give
     asks $ROOT $GLOBAL sessions
 check 'the socket shows all tenants of its broker' gives "$TENANTS" '["tenantA","tenantB","vault"]' operator $B sessions
 check 'names are escaped' prints 'odd.\\u\{202e\}' operator $B sessions --sort subscriptions
+check 'a cut list counts what it lacks' prints 'not shown: 2 tenants' operator $B sessions --limit 1
+check 'also in JSON' gives .omitted.tenants 2 operator $B sessions --limit 1 --json
 check 'top prints without a terminal' same "$(operator $B top --count 2 --interval 1 --json | jq .counts.tenants | xargs)" '3 3'
 
 say '# proposals'
@@ -257,7 +259,7 @@ check 'a recording notes the gap' wait_for 20 grep -q 'no report this time' "$ME
 check 'trace names the edge' eventually 20 prints 'STOP edge-down: the edge global-region-b .* is down' asks $CARL $A trace orders.new
 check 'a trace for an agent behind it says where it begins' prints 'no broker of region-b answers' asks $ALICE $A trace orders.new --as region-b/anna
 check 'disconnect names the edge' fails_with 'the edge global-region-b' asks $ALICE $A disconnect region-b/broker-b:1
-check 'sessions names the broker' prints 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
+check 'sessions names the broker' fails_with 'no answer from region-b/broker-b: the edge global-region-b' asks $ALICE $A sessions
 AS_ALICE=(--root "$MESH_DIR/agents/tenantA/root.pem" --cert "$MESH_DIR/agents/$ALICE.pem" --key "$MESH_DIR/agents/$ALICE.key")
 with_context() { GLOCAL_DIR=$MESH_DIR/nodes/$B/state GLOCAL_CONFIG_DIR=$MESH_DIR/own-contexts "$MESH_BIN" "$@"; }
 with_context context add alice --server "localhost:$(node_key $A broker_port)" "${AS_ALICE[@]}" --use >/dev/null

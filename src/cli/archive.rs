@@ -87,13 +87,31 @@ pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
     let _lock = layout.begin_export(Contents::new(source, names.clone()))?;
     let mut failures = 0;
     for info in infos.iter().filter(|info| names.contains(&info.config.name)) {
-        let result = export_one(home, &layout, info).await;
+        let result = export_one(home, &layout, info).await.and_then(|count| check_copies(info).map(|()| count));
         failures += usize::from(!report(home, &info.config.name, "exported", result)?);
+    }
+    if args.stream.is_empty() && args.bucket.is_empty() {
+        stream::warn_of_closed(home).await?;
     }
     if home.site().is_none() && !home.json {
         note("if your tenant has sites with streams of their own, export each with --site");
     }
     conclude(names.len(), failures)
+}
+
+/// Fails if messages that belong into a stream wait at an origin, so that its export lacks them.
+fn check_copies(info: &StreamInfo) -> anyhow::Result<()> {
+    // A source for all sites also lists those without the stream. A complete mirror is meant to be read in a cut.
+    let stopped = info.sources.iter().filter(|copy| copy.cause.is_some() && copy.state != "missing");
+    let behind = stopped.chain(info.mirror.iter().filter(|mirror| mirror.cause.is_some() && !mirror.is_complete));
+    let origins = Vec::from_iter(behind.map(|copy| format!("{} ({})", copy.origin(), copy.state)));
+    ensure!(
+        origins.is_empty(),
+        "it is exported, but lacks the messages that wait at {}; export these there with --site, or everything into a new \
+         directory when the copy is current",
+        origins.join(", ")
+    );
+    Ok(())
 }
 
 async fn export_one(home: &Home, layout: &Layout, info: &StreamInfo) -> anyhow::Result<u64> {

@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 use super::failure::{usage, with_hint};
 use super::fields::{text, without_nulls};
 use super::output::{self, counted};
-use super::stream::{Home, at_sites, confirm, copies, duration, print_list, show_duration, show_size, show_time};
+use super::stream::{
+    Home, SiteData, at_sites, confirm, copies, duration, print_list, show_duration, show_size, show_time,
+    warn_of_closed,
+};
 use super::units::size;
 
 /// Arguments of `create` for both kinds of buckets.
@@ -180,6 +183,7 @@ impl Buckets<'_> {
         let header: Vec<_> = ["BUCKET", "SIZE", "TTL"].into_iter().chain(mirrors).chain(["DESCRIPTION"]).collect();
         let create = format!("glocal {} create NAME{}", self.command(), self.home.site_flag());
         let none = format!("{}; '{create}' makes one", self.home.placed("no buckets"));
+        warn_of_closed(self.home).await?;
         print_list(self.home, &buckets.iter().map(members).collect::<Vec<_>>(), &header, row, &none)
     }
 
@@ -204,16 +208,29 @@ impl Buckets<'_> {
             ("max-value-bytes", config.max_value_bytes.map(show_size)),
             ("sealed", info.is_sealed.then(|| "yes".to_owned())),
         ];
-        let stream = self.home.info_if_told(&info.stream).await;
+        let stream = self.home.repeat(bucket, || self.home.streams.stream_info(&info.stream)).await?;
+        let data = SiteData::of(self.home, &stream).await;
         let mut all = members(&info);
-        if let Some((all, sites)) = all.as_object_mut().zip(stream.as_ref().and_then(|info| info.json().get("sites"))) {
-            all.insert("sites".to_owned(), sites.clone());
+        if let Some((all, sites)) = all.as_object_mut().zip(data.added_to(&stream, "sites")) {
+            all.insert("sites".to_owned(), sites);
         }
         output::print(self.home.json, &all, |out| {
             out.table(&["", ""], &known(facts))?;
-            stream.iter().try_for_each(|stream| at_sites::print(out, stream))?;
-            copies::print(out, &info.mirror)
+            at_sites::print(out, &stream, &data)?;
+            copies::print(out, &info.mirror, &data)
         })
+    }
+
+    /// Warns after a list if it has come from a mirror that gets no changes now.
+    pub(super) async fn warn_of_stale_mirror(self, bucket: &str) {
+        let Ok(BucketInfo { mirror: Some(mirror), .. }) = self.home.streams.bucket_info(self.kind, bucket).await else {
+            return;
+        };
+        let Some(cause) = &mirror.cause else { return };
+        let since =
+            mirror.last_contact.map(|since| format!(", {} ago", show_duration(nanos(since)))).unwrap_or_default();
+        let text = format!("this is {} as of the last contact{since} ({}): {cause}", mirror.origin(), mirror.state);
+        output::complain("warning", &text);
     }
 
     /// Deletes a bucket. On a terminal, it asks first.

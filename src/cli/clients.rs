@@ -7,6 +7,7 @@ use glocal_enroll::api::{self, ClientInfo};
 use glocal_fabric::words::some;
 
 use super::control::tenant_id;
+use super::failure::with_hint;
 use super::output::{Out, complain, note};
 use super::token::{Actor, ActorArgs, call};
 use super::usage;
@@ -21,7 +22,8 @@ Examples:
 Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
 A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.
 The state is 'future' if a certificate has not begun yet, because the clock was ahead when it was issued.
-The state is 'unknown' while a restored controller lacks the tenant's newest rules.";
+The state is 'unknown' while a restored controller lacks the tenant's newest rules, and if a record cannot be read.
+In that case, the exit code is 1.";
 
 /// Arguments of `glocal clients`.
 #[derive(Debug, clap::Args)]
@@ -43,6 +45,7 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut clients = list(&args.actor.actor()?, args.tenant.as_deref())?;
+    let unreadable = some(clients.iter().filter(|client| client.is_unreadable()).map(|client| client.name.clone()));
     clients.retain(|client| args.state.is_empty() || args.state.contains(&client.state));
     let mut out = Out::new();
     if args.json {
@@ -60,7 +63,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             );
         }
     }
-    out.finish()
+    let code = out.finish()?;
+    if unreadable.is_empty() {
+        return Ok(code);
+    }
+    let error = anyhow::anyhow!("the controller cannot read the records of {unreadable}, so their state is unknown");
+    Err(with_hint(
+        error,
+        "a renewal of each writes its record again: 'glocal renew --force', or 'glocal enrol --force'",
+    ))
 }
 
 /// Returns a row for each key of a client.

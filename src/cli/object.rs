@@ -9,9 +9,10 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts};
+use super::failure::with_hint;
 use super::fields::text;
 use super::fields::without_nulls;
-use super::output::counted;
+use super::output::{complain, counted};
 use super::stream::{Home, Remote, confirm_named, print_list, show_size, show_time};
 
 mod get;
@@ -103,7 +104,9 @@ struct List {
 
 async fn list(home: &Home, args: List) -> anyhow::Result<ExitCode> {
     let Some(bucket) = args.bucket else { return buckets(home).list().await };
-    let objects = open(home, &bucket).await?.list().await.map_err(|error| buckets(home).advised(&bucket, error))?;
+    let listed = open(home, &bucket).await?.list_reporting().await;
+    let (objects, malformed) = listed.map_err(|error| buckets(home).advised(&bucket, error))?;
+    buckets(home).warn_of_stale_mirror(&bucket).await;
     let row = |object: &Value| {
         let size =
             if object["link"].is_null() { show_size(object["size"].as_u64().unwrap_or(0)) } else { "link".into() };
@@ -111,7 +114,13 @@ async fn list(home: &Home, args: List) -> anyhow::Result<ExitCode> {
     };
     let objects: Vec<_> = objects.iter().map(members).collect();
     let none = "no objects; 'glocal object put' stores one";
-    print_list(home, &objects, &["OBJECT", "SIZE", "TIME", "DESCRIPTION"], row, none)
+    let code = print_list(home, &objects, &["OBJECT", "SIZE", "TIME", "DESCRIPTION"], row, none)?;
+    if malformed.is_empty() {
+        return Ok(code);
+    }
+    malformed.iter().for_each(|error| complain("warning", &error.to_string()));
+    let error = anyhow::anyhow!("the list lacks {}", counted(malformed.len(), "damaged object"));
+    Err(with_hint(error, "put each again, or delete it"))
 }
 
 #[derive(Debug, clap::Args)]

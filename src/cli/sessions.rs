@@ -27,7 +27,10 @@ Examples:
   glocal sessions --json | jq '.holders[0]'    the client that holds most in a store of MQTT sessions
 
 Rates are those of the last second, which the command waits for. Superusers can ask about every tenant.
-Brokers that do not answer are named on standard error, and under 'silent' in JSON.";
+Brokers that do not answer are named on standard error, and under 'silent' in JSON.
+Rows beyond --limit are counted below the tables, and under 'omitted'.
+
+Exit codes: 0 every broker and store has answered, 1 one has not, 2 wrong usage.";
 
 /// Arguments of `glocal sessions`.
 #[derive(Debug, clap::Args)]
@@ -70,14 +73,25 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     print(&survey, &common)
 }
 
-/// Prints a survey as JSON or as tables.
+/// Prints a survey as JSON or as tables. Returns a failure if a broker or a store is missing in it.
 pub(super) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode> {
-    let printed = output::print(common.json, &serde_json::to_value(survey)?, |out| show(out, survey, common));
+    let mut document = serde_json::to_value(survey)?;
+    if let Some(members) = document.as_object_mut() {
+        members.insert("omitted".to_owned(), serde_json::to_value(survey.report.omitted())?);
+    }
+    let printed = output::print(common.json, &document, |out| show(out, survey, common));
     warn_of(&survey.silent);
+    for store in &survey.report.silent_stores {
+        complain(
+            "warning",
+            &format!("the store of {store} has not reported its MQTT sessions; 'glocal status' there shows why"),
+        );
+    }
     if survey.more_tenants > 0 {
         complain("note", &format!("{} quieter tenants were not asked; name one with --tenant", survey.more_tenants));
     }
-    printed
+    let is_whole = survey.silent.is_empty() && survey.report.silent_stores.is_empty();
+    printed.map(|code| if is_whole { code } else { ExitCode::FAILURE })
 }
 
 fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
@@ -98,6 +112,7 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
         further_table(out, &header, &rows)?;
     }
     out.line("")?;
+    out.lines(view::omitted(report))?;
     if hides_columns {
         out.line("the terminal is too narrow for all columns; --sort shows one, and --json all")?;
     }

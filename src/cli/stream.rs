@@ -27,6 +27,7 @@ mod put;
 mod report;
 mod schedules;
 pub(super) mod settings;
+mod site_data;
 pub(super) mod units;
 mod worker;
 
@@ -37,7 +38,8 @@ pub(super) use findings::warn as warn_of_damage;
 pub(super) use home::{Home, Remote, advice, name, site};
 pub(super) use paced::Paced;
 pub(super) use put::schedules_of;
-pub(super) use report::print_list;
+pub(super) use report::{print_list, warn_of_closed};
+pub(super) use site_data::SiteData;
 pub(super) use units::{duration, show_duration, show_size, show_time};
 
 const EXAMPLES: &str = "\

@@ -28,7 +28,8 @@ Examples:
   glocal top --json --count 30 > load.jsonl    one line for each report
 
 Keys: Tab changes the list, Left and Right the order, Up and Down the row; q ends.
-Without a terminal, or with --json or --count, it prints one report after the other. It outlasts restarts of brokers.";
+Without a terminal, or with --json or --count, it prints one report after the other. It outlasts restarts of brokers.
+With --count, the exit code is 1 if a report is missing, or lacks a broker.";
 
 /// Arguments of `glocal top`.
 #[derive(Debug, clap::Args)]
@@ -63,17 +64,24 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let is_live = stdout_is_terminal() && std::io::stdin().is_terminal() && !args.common.json && args.count.is_none();
     block_on(async {
         let mut surveyor = Surveyor::new(args.common.open(Prefer::Socket, true).await?, args.common.tenant.clone());
-        let show = async { if is_live { live(&mut surveyor, &args).await } else { print(&mut surveyor, &args).await } };
+        let show = async {
+            if is_live {
+                live(&mut surveyor, &args).await.map(|()| ExitCode::SUCCESS)
+            } else {
+                print(&mut surveyor, &args).await
+            }
+        };
         let ended = tokio::select! {
             ended = show => ended,
-            () = interrupted() => Ok(()),
+            () = interrupted() => Ok(ExitCode::SUCCESS),
         };
         surveyor.close().await;
-        ended.map(|()| ExitCode::SUCCESS)
+        ended
     })
 }
 
-async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
+async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<ExitCode> {
+    let mut is_whole = true;
     for number in 0..args.count.unwrap_or(u64::MAX) {
         if number > 0 {
             tokio::time::sleep(args.interval).await;
@@ -84,13 +92,16 @@ async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
             out.flush()?;
         }
         match surveyor.survey(args.order.query(None)).await {
-            Ok(survey) => drop(sessions::print(&survey, &args.common)?),
+            Ok(survey) => is_whole &= sessions::print(&survey, &args.common)? == ExitCode::SUCCESS,
             // A recording must go on during the outage that it is meant to capture.
-            Err(error) if number > 0 => complain("warning", &format!("no report this time: {error:#}")),
+            Err(error) if number > 0 => {
+                is_whole = false;
+                complain("warning", &format!("no report this time: {error:#}"));
+            }
             Err(error) => return Err(error),
         }
     }
-    Ok(())
+    Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn live(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {

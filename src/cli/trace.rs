@@ -235,6 +235,7 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
     }
     lines.extend(step.onward.iter().map(onward_line));
     lines.extend(step.stops.iter().map(|stop| format!("STOP {}: {}", stop.cause, stop.text)));
+    lines.extend((step.stops_omitted > 0).then(|| format!("STOP and {} more of these kinds", step.stops_omitted)));
     lines.extend(step.notes.iter().map(|note| format!("CAUTION: {note}")));
     if !step.similar.is_empty() {
         lines.push(format!("did you mean {}?", step.similar.join(" or ")));

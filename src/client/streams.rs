@@ -13,6 +13,7 @@ use glocal_core::site::{api_prefix, is_of_bucket};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::pages::Pages;
 use crate::error::{RequestError, StreamError};
 use crate::{Client, Message, Publish, Replies};
 
@@ -34,6 +35,7 @@ mod copies;
 mod info;
 mod json;
 mod manage;
+mod pages;
 mod refusal;
 pub(crate) mod site;
 mod stream_config;
@@ -224,23 +226,20 @@ impl Streams {
         parse(&self.client.request_with(publish, self.timeout).await?)
     }
 
-    /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`.
+    /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`. An item that exists all the time
+    /// comes once, even if others are created or deleted meanwhile.
     ///
     /// # Errors
     /// [`StreamError`].
     pub async fn list(&self, request: &str, key: &str) -> Result<Vec<Value>, StreamError> {
-        let mut items = Vec::new();
-        loop {
-            let mut answer = self.api(request, json!({ "offset": items.len() })).await?;
+        let mut pages = Pages::default();
+        while let Some(offset) = pages.next_offset() {
+            let mut answer = self.api(request, json!({ "offset": offset })).await?;
             let total = answer.get("total").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
             let page = answer.get_mut(key).and_then(Value::as_array_mut).ok_or(StreamError::Malformed)?;
-            let is_empty = page.is_empty();
-            items.append(page);
-            // An empty page ends the list too, so that a wrong total cannot keep this loop going.
-            if is_empty || items.len() as u64 >= total {
-                return Ok(items);
-            }
+            pages.add(std::mem::take(page), total);
         }
+        Ok(pages.into_items())
     }
 
     /// Publishes a message, by default in `bulk`, and waits until it is stored.

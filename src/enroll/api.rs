@@ -215,3 +215,18 @@ pub struct CreatedToken {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
+
+impl ClientInfo {
+    /// Returns a client whose record cannot be read. It has no dates.
+    #[must_use]
+    pub fn unreadable(name: String) -> Self {
+        let (state, expires) = ("unknown".to_owned(), String::new());
+        Self { name, state, expires, renewed: None, earlier_keys: Vec::new(), unconfined: None, twin: None }
+    }
+
+    /// Returns true for a result of [`Self::unreadable`].
+    #[must_use]
+    pub const fn is_unreadable(&self) -> bool {
+        self.expires.is_empty()
+    }
+}

@@ -10,6 +10,7 @@ use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B, 
 use crate::support::proxy::UdpProxy;
 use crate::support::{PATIENCE, eventually};
 
+mod answers;
 mod buckets;
 mod cell;
 mod commands;

@@ -74,6 +74,7 @@ pub(super) struct Keys {
 /// Runs `glocal kv keys`.
 pub(super) async fn keys(home: &Home, Keys { bucket, filter }: Keys) -> anyhow::Result<ExitCode> {
     let keys = open(home, &bucket).await?.keys(&filter).await.map_err(|error| buckets(home).advised(&bucket, error))?;
+    buckets(home).warn_of_stale_mirror(&bucket).await;
     let keys: Vec<_> = keys.into_iter().map(|key| json!({ "key": key })).collect();
     print_list(home, &keys, &[""], |key| vec![text(key, "key")], "no keys; 'glocal kv put' sets one")
 }
@@ -99,6 +100,7 @@ pub(super) struct History {
 pub(super) async fn history(home: &Home, History { bucket, key }: History) -> anyhow::Result<ExitCode> {
     let store = open(home, &bucket).await?;
     let entries = store.history(&key).await.map_err(|error| buckets(home).advised(&bucket, error))?;
+    buckets(home).warn_of_stale_mirror(&bucket).await;
     if entries.is_empty() {
         return Err(no_value(&bucket, &key));
     }

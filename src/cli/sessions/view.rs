@@ -1,7 +1,7 @@
 //! Columns and texts that `glocal sessions` and `glocal top` share. The caller escapes them for the terminal.
 
 use glocal_core::text::shell_word;
-use glocal_engine::inquiry::usage::{Report, Row, Sort, Stored};
+use glocal_engine::inquiry::usage::{Lengths, Report, Row, Sort, Stored};
 use ratatui::text::Line;
 
 use super::remedy::Own;
@@ -151,6 +151,22 @@ pub(crate) fn summary(survey: &Survey) -> String {
         [broker] => format!("{sessions} at {broker}"),
         brokers => format!("{sessions} at {}", counted(brokers.len(), "broker")),
     }
+}
+
+/// Returns the line about the rows that the lists lack, if there are any.
+pub(super) fn omitted(report: &Report) -> Option<String> {
+    let Lengths { tenants, agents, sessions, stored, holders, stores } = report.omitted();
+    let lists = [
+        (tenants, "tenant"),
+        (agents, "client"),
+        (sessions, "session"),
+        (stored, "stored session"),
+        (holders, "holder"),
+        (stores, "store"),
+    ];
+    let parts =
+        Vec::from_iter(lists.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun)));
+    (!parts.is_empty()).then(|| format!("not shown: {}; --limit shows more", parts.join(", ")))
 }
 
 pub(crate) fn revoke_command(row: &Row, common: &Common, own: Option<&Own>) -> Option<String> {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::home::Home;
+use super::site_data::SiteData;
 use crate::failure::with_hint;
 use crate::output::{Out, complain, escape, further_table};
 use crate::units::seconds;
@@ -175,10 +176,16 @@ pub(crate) fn tell(lacking: &[SiteState], is_required: bool) -> anyhow::Result<(
     Err(with_hint(anyhow!("the change is made, but not every site has it"), "run the same command to wait again"))
 }
 
-/// Prints a table with the state at each site, if the stream is at every site.
-pub(crate) fn print(out: &mut Out, info: &StreamInfo) -> anyhow::Result<()> {
-    let row = |SiteState { site, state, cause, .. }| {
-        [site, state, cause.unwrap_or_else(|| "-".to_owned())].map(|text| escape(text.as_bytes())).to_vec()
+/// Prints a table with the state at each site, if the stream is at every site. A site is `current` only if its settings and its data are.
+pub(crate) fn print(out: &mut Out, info: &StreamInfo, all: &SiteData) -> anyhow::Result<()> {
+    let row = |SiteState { stream, site, state, cause }| {
+        let data = all.at(&site, &stream);
+        let lag = data.and_then(|data| data.lag).map_or_else(|| "unknown".to_owned(), |lag| lag.to_string());
+        let (state, cause) = match data.filter(|_| state == CURRENT) {
+            Some(data) => (data.state.clone(), data.cause.clone()),
+            None => (state, cause),
+        };
+        [site, state, lag, cause.unwrap_or_else(|| "-".to_owned())].map(|text| escape(text.as_bytes())).to_vec()
     };
-    further_table(out, &["SITE", "SETTINGS", "CAUSE"], &Vec::from_iter(states(info).into_iter().map(row)))
+    further_table(out, &["SITE", "STATE", "LAG", "CAUSE"], &Vec::from_iter(states(info).into_iter().map(row)))
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::home::Home;
+use super::site_data::{Data, SiteData};
 use super::units::show_period;
 use crate::output::{Out, complain, escape, further_table};
 
@@ -119,15 +120,20 @@ fn consumer_deletion(copy: &CopyInfo, consumer: &str) -> String {
 }
 
 /// Prints a table with the copies of one stream or bucket, if it has any.
-pub(crate) fn print<'c>(out: &mut Out, copies: impl IntoIterator<Item = &'c CopyInfo>) -> anyhow::Result<()> {
+pub(crate) fn print<'c>(
+    out: &mut Out,
+    copies: impl IntoIterator<Item = &'c CopyInfo>,
+    data: &SiteData,
+) -> anyhow::Result<()> {
+    let row = |copy: &CopyInfo| row(copy, copy.site.as_ref().and_then(|site| data.at(site, &copy.name)));
     further_table(out, &HEADER, &copies.into_iter().map(row).collect::<Vec<_>>())
 }
 
 /// Prints a table with the copies of several streams, if they have any.
 pub(super) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result<()> {
-    let rows = streams
-        .iter()
-        .flat_map(|info| info.copies().map(|copy| [vec![escape(info.config.name.as_bytes())], row(copy)].concat()));
+    let rows = streams.iter().flat_map(|info| {
+        info.copies().map(|copy| [vec![escape(info.config.name.as_bytes())], row(copy, None)].concat())
+    });
     further_table(out, &[&["STREAM"][..], &HEADER[..]].concat(), &rows.collect::<Vec<_>>())
 }
 
@@ -152,7 +158,15 @@ pub(crate) fn members(copy: &CopyInfo) -> Value {
 
 const HEADER: [&str; 7] = ["ORIGIN", "STATE", "LAG", "CONTACT", "MISSED", "RESTARTS", "CAUSE"];
 
-fn row(copy: &CopyInfo) -> Vec<String> {
+/// `origin` is the state that the origin has told.
+fn row(copy: &CopyInfo, origin: Option<&Data>) -> Vec<String> {
+    let (state, cause) = origin.map_or((&copy.state, &copy.cause), |data| (&data.state, &data.cause));
+    // In a cut, the origin may have more than at the last contact.
+    let lag = match (state.as_str(), copy.lag) {
+        ("unreachable" | "unknown", 0) => "unknown".to_owned(),
+        ("unreachable" | "unknown", lag) => format!("{lag}+"),
+        (_, lag) => lag.to_string(),
+    };
     let contact = match (copy.last_contact, copy.last_contact_before) {
         (Some(since), _) => format!("{} ago", show_period(since)),
         (None, Some(since)) => format!("over {} ago", show_period(since)),
@@ -164,12 +178,12 @@ fn row(copy: &CopyInfo) -> Vec<String> {
     };
     vec![
         escape(copy.origin().as_bytes()),
-        escape(copy.state.as_bytes()),
-        copy.lag.to_string(),
+        escape(state.as_bytes()),
+        lag,
         contact,
         missed,
         copy.restarts.to_string(),
-        copy.cause.as_ref().map_or_else(|| "-".to_owned(), |cause| escape(cause.as_bytes())),
+        cause.as_ref().map_or_else(|| "-".to_owned(), |cause| escape(cause.as_bytes())),
     ]
 }
 

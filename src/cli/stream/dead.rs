@@ -21,7 +21,9 @@ use crate::output::{complain, counted};
 Examples:
   glocal stream dead orders
   glocal stream dead orders --json | jq -r .reason
-  glocal stream purge orders-dead                     deletes the dead letters of a work queue")]
+  glocal stream purge orders-dead                     deletes the dead letters of a work queue
+
+If there are more than --count, a note says how many, and so does 'omitted' in the last object of --json.")]
 pub(super) struct Dead {
     #[command(flatten)]
     choice: Choice,
@@ -36,8 +38,8 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
     let Consumer { stream, name, title, .. } = &consumer;
     let mut found = Vec::new();
     let in_place = home.list(title, &format!("CONSUMER.DEAD.{stream}.{name}"), "messages").await?;
-    // One letter more than requested shows that there are more.
-    for dead in in_place.iter().take(args.count.saturating_add(1)) {
+    let mut omitted = in_place.len().saturating_sub(args.count) as u64;
+    for dead in in_place.iter().take(args.count) {
         let seq = number(dead, "/seq");
         let Some(mut entry) = Entry::read_if_sound(home, stream, seq).await? else {
             found
@@ -48,18 +50,22 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
         found.push(entry.json());
     }
     if let Some((letters, subject)) = letters_of(home, &consumer).await? {
-        let mut from = 1;
-        while found.len() <= args.count
-            && let Some(letter) = Entry::next(home, &letters, subject, &mut from).await?
-        {
+        let (mut from, mut read) = (1, 0);
+        while let Some(letter) = Entry::next(home, &letters, subject, &mut from).await? {
             if let Some(original) = original(letter, &consumer) {
+                if found.len() >= args.count {
+                    omitted += count_of(home, &letters, subject).await?.saturating_sub(read).max(1);
+                    break;
+                }
                 found.push(original);
             }
+            read += 1;
         }
     }
-    if found.len() > args.count {
-        found.pop();
-        complain("note", "there are more dead letters; a higher --count shows them");
+    if omitted > 0 {
+        // Other consumers may send their letters to the same subject.
+        complain("note", &format!("there are more dead letters, up to {omitted}; a higher --count shows them"));
+        found.last_mut().and_then(Value::as_object_mut).map(|last| last.insert("omitted".to_owned(), omitted.into()));
     }
     let row = |dead: &Value| {
         let payload = dead.get("payload").map_or_else(|| "(binary)".to_owned(), |_| text(dead, "payload"));
@@ -67,6 +73,12 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
     };
     let header = ["SEQUENCE", "SUBJECT", "DELIVERIES", "REASON", "PAYLOAD"];
     print_list(home, &found, &header, row, &format!("{title} has no dead letters"))
+}
+
+/// Returns the number of a stream's messages with one subject.
+async fn count_of(home: &Home, stream: &str, subject: &str) -> anyhow::Result<u64> {
+    let info = home.ask(stream, &format!("STREAM.INFO.{stream}"), json!({ "subjects_filter": subject })).await?;
+    Ok(at(&info, "/state/subjects").get(subject).and_then(Value::as_u64).unwrap_or(0))
 }
 
 /// Returns the stream and the subject of a consumer's dead letters.

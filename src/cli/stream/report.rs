@@ -12,9 +12,10 @@ use super::at_sites;
 use super::consumer::state;
 use super::copies::{self, show_origin};
 use super::home::{Home, at, name, number};
+use super::site_data::SiteData;
 use super::units::{show_duration, show_period, show_size, show_time};
 use crate::fields::{cells, without_nulls};
-use crate::output::{self, Out, escape, further_table, note};
+use crate::output::{self, Out, complain, escape, further_table, note};
 
 /// Arguments of `glocal stream list`.
 #[derive(Debug, clap::Args)]
@@ -37,17 +38,30 @@ pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
     let header = ["STREAM", "KIND", "MESSAGES", "SIZE", "CONSUMERS", "SUBJECTS"];
     print_rows(home, streams.iter().map(StreamInfo::json), &header, streams.iter().map(row), &no_streams(home))?;
     let mut out = Out::new();
-    if !home.json {
+    if home.json {
+        warn_of_closed(home).await?;
+    } else {
         copies::print_all(&mut out, &streams)?;
-        let closed = home.repeat("streams", || home.streams.closed_streams()).await?;
-        if !closed.is_empty() {
-            out.line(&format!(
-                "closed until 'glocal migrate' or 'import' has ended: {}",
-                escape(closed.join(", ").as_bytes())
-            ))?;
-        }
+        out.lines(closed_line(home).await?)?;
     }
     out.finish()
+}
+
+/// Warns of the streams that no list has, because they are closed.
+pub(crate) async fn warn_of_closed(home: &Home) -> anyhow::Result<()> {
+    closed_line(home).await?.iter().for_each(|line| complain("warning", &format!("left out, and {line}")));
+    Ok(())
+}
+
+/// Returns the line that names the closed streams, if there are any.
+async fn closed_line(home: &Home) -> anyhow::Result<Option<String>> {
+    // Each page has the names, also an empty one behind the end.
+    let page = home.ask("streams", "STREAM.LIST", json!({ "offset": u32::MAX })).await?;
+    let Some(names) = at(&page, "/missing").as_array() else { return Ok(None) };
+    let names = escape(Vec::from_iter(names.iter().filter_map(Value::as_str)).join(", ").as_bytes());
+    let more =
+        at(&page, "/glocal_missing_omitted").as_u64().map(|more| format!(" and {more} more")).unwrap_or_default();
+    Ok(Some(format!("closed until 'glocal migrate' or 'import' has ended: {names}{more}")))
 }
 
 fn no_streams(home: &Home) -> String {
@@ -60,11 +74,12 @@ fn no_streams(home: &Home) -> String {
 Examples:
   glocal stream info orders
   glocal stream info orders --json | jq '.consumers[].num_pending'
-  glocal stream info readings --json | jq '.sources[] | {site, state, lag}'
+  glocal stream info readings --json | jq '.sources[] | {site, data}'
 
 PENDING messages were never delivered. OPEN messages are delivered and not acknowledged.
 For a source or a mirror, LAG is the number of messages that waited at the last CONTACT. MISSED
-messages were deleted before they were copied. RESTARTS follow a restore of the origin.")]
+messages were deleted before they were copied. RESTARTS follow a restore of the origin.
+The command also asks each site. One that is full is 'refusing', and one that does not tell is 'unknown'.")]
 pub(super) struct Info {
     /// Name of the stream.
     #[arg(value_parser = name)]
@@ -99,12 +114,13 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("sync-none", names_of(&consumers, |config| has_sync(config, "none"))),
     ];
     let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
+    let data = SiteData::of(home, &info).await;
     let answer = info.json();
     let all = without_nulls(json!({
         "site": home.site(),
-        "sources": answer.get("sources"),
+        "sources": data.added_to(&info, "sources"),
         "mirror": answer.get("mirror"),
-        "sites": answer.get("sites"),
+        "sites": data.added_to(&info, "sites"),
         "config": answer.get("config"),
         "created": answer.get("created"),
         "state": answer.get("state"),
@@ -112,8 +128,8 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     }));
     output::print(home.json, &all, |out| {
         out.table(&["", ""], &facts)?;
-        at_sites::print(out, &info)?;
-        copies::print(out, info.copies())?;
+        at_sites::print(out, &info, &data)?;
+        copies::print(out, info.copies(), &data)?;
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
         further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
     })

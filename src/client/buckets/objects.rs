@@ -163,15 +163,27 @@ impl ObjectStore {
     /// # Errors
     /// The error of a request.
     pub async fn list(&self) -> Result<Vec<ObjectInfo>, BucketError> {
-        let mut objects = Vec::new();
+        let (objects, malformed) = self.list_reporting().await?;
+        for error in malformed {
+            tracing::warn!("{}", glocal_core::text::printable(error.to_string().as_bytes()));
+        }
+        Ok(objects)
+    }
+
+    /// Works as [`Self::list`], and also returns the error of each description that it leaves out.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub async fn list_reporting(&self) -> Result<(Vec<ObjectInfo>, Vec<BucketError>), BucketError> {
+        let (mut objects, mut malformed) = (Vec::new(), Vec::new());
         for object in self.descriptions().await? {
             match object {
                 Ok(object) => objects.push(object),
-                Err(error) => tracing::warn!("{}", glocal_core::text::printable(error.to_string().as_bytes())),
+                Err(error) => malformed.push(error),
             }
         }
         objects.sort_by(|a, b| a.meta.name.cmp(&b.meta.name));
-        Ok(objects)
+        Ok((objects, malformed))
     }
 
     /// Lists the names of all objects and links one by one, unsorted.

@@ -53,7 +53,10 @@ impl Issuer<'_> {
         for agent in noted {
             // One damaged file must not hide the others. The agent's next renewal replaces it.
             let latest = agents::latest(self.directory, tenant, &agent).inspect_err(|error| tracing::warn!("{error}"));
-            let Ok(Some(latest)) = latest else { continue };
+            let Ok(Some(latest)) = latest else {
+                clients.push(ClientInfo::unreadable(format!("{tenant}/{agent}")));
+                continue;
+            };
             if removed.is_since(tenant.as_str(), latest.not_before) {
                 continue;
             }

@@ -92,7 +92,10 @@ fn the_list_has_the_state_and_the_last_renewal_of_each_client() {
         std::fs::write(&path, text.split_once('\n').unwrap().1).unwrap();
     }
     std::fs::write(fabric.directory.path("recipients/acme/hq/damaged.pem"), "x").unwrap();
-    assert_eq!(fabric.listed(70 * DAY, Some("acme")), expected);
+    let (unreadable, others): (Vec<_>, Vec<_>) =
+        fabric.listed(70 * DAY, Some("acme")).into_iter().partition(|row| row.contains("damaged"));
+    assert_eq!(others, expected);
+    assert!(matches!(&unreadable[..], [row] if row.contains("unknown")), "{unreadable:?}");
 
     fabric.edit(|draft| draft.remove_tenant(&id("beta"))).unwrap();
     fabric.edit(|draft| draft.add_tenant(&tenant("beta", &["hq"])).unwrap()).unwrap();

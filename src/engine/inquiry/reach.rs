@@ -93,7 +93,8 @@ impl Reach {
     }
 }
 
-/// Returns the first edges that keep a tenant from some of its brokers. Those that are down come first.
+/// Returns the edges that keep a tenant from some of its brokers. Those that are down come first. Every such broker is named, but many
+/// edges share one entry.
 pub(super) fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     let section = tenant.section();
     let allowed: BTreeSet<&Label> = section.edges.iter().collect();
@@ -115,14 +116,14 @@ pub(super) fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cu
     }
     found.sort_by_key(|(is_down, ..)| !is_down);
 
+    // An edge that was never meant for the tenant is not to blame while one of its own is down. An island stands for its brokers.
+    let explained: BTreeSet<_> =
+        found.iter().filter(|(is_down, ..)| *is_down).map(|(.., behind)| behind.first()).collect();
+    found.retain(|(_, edge, behind)| allowed.contains(&edge.name) || !explained.contains(&behind.first()));
+    let further = found.split_off(found.len().min(TRACE_LISTED_MAX - 2));
+
     let mut cuts = Vec::new();
-    for (is_down, edge, behind) in found.into_iter().take(TRACE_LISTED_MAX) {
-        // An edge that was never meant for the tenant is not to blame while one of its own is down.
-        let is_explained =
-            |broker: &NodeId| cuts.iter().any(|cut: &Cut| cut.is_down && cut.behind.contains(&broker.to_string()));
-        if !allowed.contains(&edge.name) && behind.iter().all(|broker| is_explained(broker)) {
-            continue;
-        }
+    for (is_down, edge, behind) in found {
         let cause = if is_down {
             "is down".to_owned()
         } else if allowed.contains(&edge.name) {
@@ -133,6 +134,15 @@ pub(super) fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cu
         let text = format!("the edge {} between {} and {} {cause}", edge.name, edge.a, edge.b);
         let behind = behind.iter().map(ToString::to_string).collect();
         cuts.push(Cut { edge: edge.name.to_string(), is_down, text, behind });
+    }
+    for is_down in [true, false] {
+        let alike = further.iter().filter(|(is_other_down, ..)| *is_other_down == is_down);
+        let Some((_, first, _)) = alike.clone().next() else { continue };
+        let state = if is_down { "that are down".to_owned() } else { format!("that do not carry '{}'", tenant.id()) };
+        let text = format!("there are more edges {state}: {} in all, such as {}", alike.clone().count(), first.name);
+        let behind: BTreeSet<_> = alike.flat_map(|(.., behind)| behind.iter()).collect();
+        let behind = behind.into_iter().map(ToString::to_string).collect();
+        cuts.push(Cut { edge: first.name.to_string(), is_down, text, behind });
     }
     cuts
 }

@@ -90,6 +90,8 @@ pub struct Step {
     pub onward: Vec<Onward>,
     /// Reasons why the message does not reach some or all receivers.
     pub stops: Vec<Stop>,
+    /// Number of further reasons, with the same causes.
+    pub stops_omitted: usize,
     /// Filters that resemble the subject, if nothing matches.
     pub similar: Vec<String>,
     /// Reasons to doubt the result, for people.
@@ -159,10 +161,20 @@ pub struct Tracer<'t> {
     pub date: UnixTime,
 }
 
+/// Returns the end of a list of `length` items, of which only the first [`TRACE_LISTED_MAX`] are shown.
+fn and_more(length: usize) -> String {
+    match length.saturating_sub(TRACE_LISTED_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    }
+}
+
 impl Step {
     fn stop(&mut self, cause: &str, text: String) {
         if self.stops.iter().filter(|stop| stop.cause == cause).count() < TRACE_LISTED_MAX {
             self.stops.push(Stop { cause: cause.to_owned(), text });
+        } else {
+            self.stops_omitted += 1;
         }
     }
 }
@@ -413,7 +425,7 @@ impl Tracer<'_> {
     fn list_cuts(&self, step: &mut Step) {
         for cut in cuts(self.shared, self.tenant, self.edges) {
             let shown: Vec<_> = cut.behind.iter().take(TRACE_LISTED_MAX).map(String::as_str).collect();
-            let more = if shown.len() < cut.behind.len() { " and others" } else { "" };
+            let more = and_more(cut.behind.len());
             let text = format!("{}, so subscribers at {}{more} get nothing", cut.text, shown.join(", "));
             step.stop(if cut.is_down { "edge-down" } else { "edge-tenant" }, text);
         }

@@ -137,6 +137,9 @@ pub struct Report {
     /// The stores that are nearest to a limit.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<StoreUsage>,
+    /// Stores that have not reported their sessions, as `<tenant> at <broker>`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub silent_stores: Vec<String>,
 }
 
 /// Lengths of the lists before they were cut.
@@ -151,6 +154,10 @@ pub struct Lengths {
     pub sessions: usize,
     /// Number of MQTT sessions in the stores.
     pub stored: usize,
+    /// Number of names that hold anything in these stores. Brokers up to 0.8.0 do not tell it.
+    pub holders: usize,
+    /// Number of the stores. Brokers up to 0.8.0 do not tell it.
+    pub stores: usize,
 }
 
 /// Usage of a tenant, an agent or a session.
@@ -232,6 +239,19 @@ pub struct Stored {
 }
 
 impl Report {
+    /// Returns the number of rows that each list lacks.
+    #[must_use]
+    pub const fn omitted(&self) -> Lengths {
+        Lengths {
+            tenants: self.counts.tenants.saturating_sub(self.tenants.len()),
+            agents: self.counts.agents.saturating_sub(self.agents.len()),
+            sessions: self.counts.sessions.saturating_sub(self.sessions.len()),
+            stored: self.counts.stored.saturating_sub(self.stored.len()),
+            holders: self.counts.holders.saturating_sub(self.holders.len()),
+            stores: self.counts.stores.saturating_sub(self.stores.len()),
+        }
+    }
+
     /// Sorts and cuts the lists about stores. Sessions are sorted by their drops or their backlogs, and among equals other stores
     /// come first.
     pub fn cut_stored(&mut self, query: Query) {
@@ -258,7 +278,12 @@ impl Report {
             Some(Row { figures: line.figures, ..Row::of_session(shared, &handle, since, now) })
         };
         Self {
-            counts: Lengths { tenants: tenant_count, agents: agent_count, sessions: session_count, stored: 0 },
+            counts: Lengths {
+                tenants: tenant_count,
+                agents: agent_count,
+                sessions: session_count,
+                ..Lengths::default()
+            },
             tenants: tenants.into_iter().map(|line| Row { agent: None, ..sum(line) }).collect(),
             agents: agents.into_iter().map(sum).collect(),
             sessions: sessions.into_iter().filter_map(session).collect(),
@@ -275,9 +300,12 @@ impl Report {
             all.counts.agents = all.counts.agents.saturating_add(report.counts.agents);
             all.counts.sessions = all.counts.sessions.saturating_add(report.counts.sessions);
             all.counts.stored = all.counts.stored.saturating_add(report.counts.stored);
+            all.counts.holders = all.counts.holders.saturating_add(report.counts.holders.max(report.holders.len()));
+            all.counts.stores = all.counts.stores.saturating_add(report.counts.stores.max(report.stores.len()));
             all.stored.extend(report.stored);
             all.holders.extend(report.holders);
             all.stores.extend(report.stores);
+            all.silent_stores.extend(report.silent_stores);
             all.tenants.extend(report.tenants);
             all.agents.extend(report.agents);
             all.sessions.extend(report.sessions);

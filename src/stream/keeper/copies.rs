@@ -3,6 +3,7 @@
 pub(super) mod aging;
 pub(super) mod definitions;
 pub(super) mod domain;
+mod intake;
 pub(super) mod mirror;
 pub(super) mod origin;
 pub(super) mod path;

@@ -8,7 +8,7 @@ use super::user::User;
 use crate::support::{eventually, soon};
 
 /// Waits until a value in the JSON of a command is the expected one.
-async fn shows(user: User<'_>, line: &str, pointer: &str, expected: Value) {
+pub(super) async fn shows(user: User<'_>, line: &str, pointer: &str, expected: Value) {
     let what = format!("{line}: {pointer} to be {expected}");
     eventually(&what, async || (user.json(line).await.pointer(pointer) == Some(&expected)).then_some(())).await;
 }

@@ -57,7 +57,7 @@ impl Tracer<'_> {
         let section = self.tenant.section();
         let valid = section.grants.iter().filter(|grant| !grant.has_expired(self.date));
         let matching = valid.filter(|grant| (grant.read || grant.request) && grant.filter.matches(name));
-        for Grant { name, tenant, request, .. } in matching.take(TRACE_LISTED_MAX) {
+        for Grant { name, tenant, request, .. } in matching.clone().take(TRACE_LISTED_MAX) {
             step.notes.push(if *request {
                 format!("the grant '{name}' lets {tenant} send requests to this name; each gets the first answer")
             } else {
@@ -65,6 +65,9 @@ impl Tracer<'_> {
                     "the grant '{name}' lets {tenant} read this name; only operators and superusers see its subscribers"
                 )
             });
+        }
+        if let more @ 1.. = matching.skip(TRACE_LISTED_MAX).count() {
+            step.notes.push(format!("{more} more grants cover this name; 'glocal tenant show' lists all"));
         }
     }
 }

@@ -23,9 +23,10 @@ impl Tracer<'_> {
         if let Some(rule) = forms.find_map(|name| section.denying_rule(principal, write, name)) {
             return format!("denied by the tenant's rule '{rule}'");
         }
-        let of_fleets = section.allow_rules(principal, write).filter(|rule| rule.is_for_fleet());
-        let effects = of_fleets.take(TRACE_LISTED_MAX).map(|rule| effect(rule, principal));
+        let of_fleets = Vec::from_iter(section.allow_rules(principal, write).filter(|rule| rule.is_for_fleet()));
+        let effects = of_fleets.iter().take(TRACE_LISTED_MAX).map(|rule| effect(rule, principal));
         std::iter::once(reason.template().to_owned()).chain(effects).collect::<Vec<_>>().join("; ")
+            + &super::and_more(of_fleets.len())
     }
 
     /// Explains the rule that lets a publisher write a name, if that is one for a fleet.

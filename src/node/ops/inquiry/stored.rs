@@ -27,11 +27,16 @@ impl Job<'_> {
         let asked = tenants.iter().filter(|tenant| only.is_none_or(|only| only == tenant.key()));
         for tenant in asked.filter(|tenant| tenant.session_store() != StoreState::Off) {
             let _turn = self.turn().await;
-            let Some(found) = self.context.streams.sessions(tenant.key(), query).await else { continue };
+            let Some(found) = self.context.streams.sessions(tenant.key(), query).await else {
+                report.silent_stores.push(format!("{} at {node}", tenant.id()));
+                continue;
+            };
             if let Some((payer, _)) = self.payer {
                 self.context.turns.charge(payer, found.persistent * SESSION_NANOS);
             }
             report.counts.stored += usize::try_from(found.persistent).unwrap_or(0) + found.peers.len();
+            report.counts.holders += found.holder_count;
+            report.counts.stores += 1;
             let sessions = found.peers.iter().chain(&found.clients);
             report
                 .stored

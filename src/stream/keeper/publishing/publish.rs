@@ -138,7 +138,8 @@ impl Keeper {
         }
         self.check_results(&results)?;
         let prepared = done!(self.prepare(&publish, id, None)?);
-        self.check_room_of(&prepared, &results, Ahead::default(), &*operation.rights)?;
+        self.check_room_of(&prepared, &results, Ahead::default(), &*operation.rights)
+            .inspect_err(|_| self.note_without_room(stream, prepared.admission.message()))?;
 
         // The step must miss no row after its first removal.
         if prepared.cancelled.is_some() || !results.is_empty() {

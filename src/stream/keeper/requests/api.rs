@@ -25,6 +25,8 @@ pub(in crate::keeper) struct Query {
     pub(in crate::keeper) deleted_details: bool,
     /// Asks for the places at which the stream went on after a start or an import.
     pub(in crate::keeper) glocal_resumed: bool,
+    /// Asks for the reason why the stream refuses publishes, if it does.
+    pub(in crate::keeper) glocal_refusal: bool,
 }
 
 /// Answer to `nats stream backup` and `restore`.

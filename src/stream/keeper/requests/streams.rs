@@ -349,6 +349,7 @@ impl Keeper {
             "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
             "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
             "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
+            "glocal_refusal": query.glocal_refusal.then(|| self.refusal_for_room(stream_id)),
         });
         Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
     }
@@ -406,10 +407,11 @@ impl Keeper {
         let page = Page { total: streams.len(), offset: query.offset, limit: if names_only { 1024 } else { 256 } };
         // nats-server names the streams that are offline under this key.
         let closed = self.catalog.streams.values().filter(|one| one.row.is_closed() && !names_only);
+        let omitted = NonZero::new(closed.clone().count().saturating_sub(CLOSED_NAMES_LISTED));
         let closed: Vec<_> = closed.map(|one| &one.row.config.name).take(CLOSED_NAMES_LISTED).collect();
         Ok(merged(
             self.page("streams", page, items),
-            json!({ "missing": Some(closed).filter(|names| !names.is_empty()) }),
+            json!({ "missing": Some(closed).filter(|names| !names.is_empty()), "glocal_missing_omitted": omitted }),
         ))
     }
 

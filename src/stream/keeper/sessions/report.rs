@@ -32,6 +32,8 @@ pub struct SessionsReport {
     pub peers: Vec<SessionReport>,
     /// The names that hold the largest part of one of the store's limits, largest first.
     pub holders: Vec<HolderReport>,
+    /// Number of all names that hold anything.
+    pub holder_count: usize,
     /// Estimated memory of sessions and filters, in bytes.
     pub memory_bytes: u64,
     /// Limit of that memory.
@@ -108,6 +110,7 @@ impl Keeper {
             bytes: self.ledger.total(Resource::Queued),
             bytes_max: sessions.queues_bytes_max(self),
             holders: sessions.report_holders(self, limit),
+            holder_count: self.ledger.accounts().filter(|(id, _)| *id != AccountId::NOBODY).count(),
             memory_bytes: self.ledger.total(Resource::Memory),
             memory_bytes_max: self.memory_bytes_max,
             retained_bytes: self.ledger.total(Resource::Retained),

@@ -14,7 +14,7 @@ use crate::config::{ConsumerConfig, Discard, Mappings, Transform, limit};
 use crate::keeper::consuming::consumer::{Consumer, Counted};
 use crate::keeper::consuming::routes::Routes;
 use crate::keeper::copies::aging::Aging;
-use crate::keeper::publishing::room::Shares;
+use crate::keeper::publishing::room::{Shape, Shares};
 use crate::keeper::{ConsumerId, StreamId};
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
@@ -42,6 +42,8 @@ pub(in crate::keeper) struct Stream {
     pub(in crate::keeper) mappings: Option<Box<Mappings>>,
     /// Sequence from which messages are yet to be republished, or 0. It is not stored, so a start repeats no message.
     pub(in crate::keeper) republish_from: u64,
+    /// The last publish that has found no room, with the stream's last sequence at that time. It is not stored.
+    pub(in crate::keeper) last_refused: Option<Box<(Shape, u64)>>,
 }
 
 /// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they stay,
@@ -74,6 +76,7 @@ impl Stream {
             is_loaded: false,
             mappings: None,
             republish_from: 0,
+            last_refused: None,
         }
     }
 
