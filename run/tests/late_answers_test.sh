@@ -46,15 +46,18 @@ must 'the device leaves a session' eventually 30 device -E
 must 'the home knows it' eventually 30 has_queue
 stop_broker b1
 check 'the request may wait in a queue' fails_with 'may wait in a queue' on hq request orders.press start --class ctrl --timeout 1
-check 'one in live has no responders' eventually 30 fails_with 'no responders' on hq request orders.press never --timeout 1
+check 'one in live has no responders' eventually 30 fails_with 'no service answers' on hq request orders.press never --timeout 1
 must 'the site returns' start_broker b1
 check 'the device gets only the first' same "$(device -C 1 -W "$(patience 30)")" start
 
 say '── the clock of the site is ten minutes behind'
 LATER=$((65 * DAY_MINUTES))
 for host in b1 hq; do stop_broker $host; done
-must 'hq starts after 65 days' at_minute $LATER start_broker hq
-must 'so does the site' at_minute $((LATER - 10)) start_broker b1
+# Otherwise the site would have to wait five minutes for the start of hq's own new certificate.
+must 'hq starts after 65 days' at_minute $((LATER - 30)) start_broker hq
+stop_broker hq
+must 'and half an hour later' at_minute $LATER start_broker hq
+must 'the site starts' at_minute $((LATER - 10)) start_broker b1
 check 'it keeps its new certificate' eventually 90 test -s "$(state_of b1)/renewed.pem.next"
 check 'so does its client' eventually 90 at_minute $((LATER - 10)) renewal_is waiting
 check 'which still connects' eventually 30 at_minute $((LATER - 10)) connects_as acme/plant/app app
