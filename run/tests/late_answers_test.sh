@@ -71,7 +71,7 @@ shift_clock "+$((LATER + 20))m"
 stop_broker b1
 for host in hq b1; do must "$host starts with the right time" start_broker $host; done
 must 'the edge is up' eventually 60 has_edges_up b1 1
-DAYS=(--from "$(date -u -d '+64 days' +%F)" --to "$(date -u -d '+66 days' +%F)")
+DAYS=(--from "$(date -u -d '+65 days' +%F)" --to "$(date -u -d '+66 days' +%F)")
 # shellcheck disable=SC2016 # a subject
 for subject in a '$JS.data.x' '$JS.EVENT.x'; do must "the client publishes on $subject" eventually 30 on app pub "$subject" 1; done
 must 'the region is removed' eventually 90 on hq fabric remove region plant --yes
