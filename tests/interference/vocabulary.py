@@ -238,6 +238,7 @@ VERBS = {
         "subjects_filter": FILTERS,
         "deleted_details": [True],
         "glocal_resumed": [True],
+        "glocal_refusal": [True],
     },
     "API.STREAM.DELETE.{stream}": {},
     "API.STREAM.PURGE.{stream}": {"filter": FILTERS, "seq": SEQUENCES, "keep": [1]},

@@ -9,8 +9,6 @@ use serde_json::Value;
 
 /// Number of items that a page repeats, unless pages are short.
 const OVERLAP: usize = 8;
-/// Number of steps back in one list. It bounds the work that a store with wrong answers can cause.
-const STEPS_BACK_MAX: u32 = 1_000;
 
 /// The items so far, and the place of the next page.
 #[derive(Debug, Default)]
@@ -20,7 +18,8 @@ pub(super) struct Pages {
     offset: usize,
     /// Distance of a step back; 0 if the next page need not have a known item.
     stride: usize,
-    steps_back: u32,
+    /// Steps back so far. They stay below the number of items, so that wrong answers cannot keep the list going.
+    steps_back: usize,
     is_done: bool,
 }
 
@@ -34,7 +33,7 @@ impl Pages {
     pub(super) fn add(&mut self, page: Vec<Value>, total: u64) {
         let names = Vec::from_iter(page.iter().map(name_of));
         let last_known = names.iter().rposition(|name| name.as_ref().is_some_and(|name| self.names.contains(name)));
-        if last_known.is_none() && self.stride > 0 && self.offset > 0 && self.steps_back < STEPS_BACK_MAX {
+        if last_known.is_none() && self.stride > 0 && self.offset > 0 && self.steps_back < self.items.len() {
             self.steps_back += 1;
             self.offset = self.offset.saturating_sub(self.stride);
             return;

@@ -64,9 +64,11 @@ async fn a_site_that_is_full_or_cut_off_is_never_current() {
 async fn a_site_that_a_client_may_not_ask_is_unknown() {
     let rule =
         "[[rule]]\ntenant = 'tenantA'\neffect = 'deny'\naccess = 'write'\nfilter = '$JS.north.API.STREAM.INFO.*'\n";
-    let sites = Sites::with_plan(rule).await;
+    let sites = Sites::start().await;
     let (hq, _) = sites.users();
     hq.run("kv create config --at-sites --wait", 0).await;
+    sites.fabric.edit_plan(|plan| plan + rule);
+    shows(hq, "kv info config", "/sites/0/data/state", json!("unknown")).await;
     shows(hq, "kv info config", "/sites/1/data/state", json!("current")).await;
     let table = hq.ok("kv info config").await;
     assert!(row(&table, "north").starts_with("north\tunknown\tunknown\tit does not tell"), "{table}");
