@@ -67,9 +67,9 @@ async fn a_site_that_a_client_may_not_ask_is_unknown() {
     let sites = Sites::start().await;
     let (hq, _) = sites.users();
     hq.run("kv create config --at-sites --wait", 0).await;
+    shows(hq, "kv info config", "/sites/0/data/state", json!("current")).await;
     sites.fabric.edit_plan(|plan| plan + rule);
     shows(hq, "kv info config", "/sites/0/data/state", json!("unknown")).await;
-    shows(hq, "kv info config", "/sites/1/data/state", json!("current")).await;
     let table = hq.ok("kv info config").await;
     assert!(row(&table, "north").starts_with("north\tunknown\tunknown\tit does not tell"), "{table}");
 }
