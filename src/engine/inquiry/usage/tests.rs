@@ -64,12 +64,12 @@ fn lists_are_cut_and_a_tenants_report_has_no_other() {
         send(&mut node, &mut client, "a", count);
     }
     let all = report(&node, None, Query { limit: 2, ..Query::default() }, 1_000);
-    assert_eq!(all.counts, Lengths { tenants: 2, agents: 3, sessions: 4, stored: 0 });
+    assert_eq!(all.counts, Lengths { tenants: 2, agents: 3, sessions: 4, ..Lengths::default() });
     assert_eq!(rates(&all.agents), [("region-a/c", 5), ("region-a/b", 4)]);
     assert_eq!(rates(&all.sessions), [("region-a/b", 4), ("region-a/c", 3)]);
 
     let one = report(&node, Some("tenantA"), Query::default(), 1_000);
-    assert_eq!(one.counts, Lengths { tenants: 1, agents: 2, sessions: 2, stored: 0 });
+    assert_eq!(one.counts, Lengths { tenants: 1, agents: 2, sessions: 2, ..Lengths::default() });
     assert!(!serde_json::to_string(&one).unwrap().contains("tenantB"));
 
     let joined = Report::join(vec![one, all], Query::default());
