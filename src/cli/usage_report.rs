@@ -195,8 +195,9 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
 fn silence(socket: &Path) -> impl Fn(&NodeId) -> bool + use<> {
     let status = socket::ask::<Status>(socket, &Request::Status(None)).ok();
     move |broker| {
-        let is_missed =
-            |one: &BrokerStatus| one.broker == broker.to_string() && matches!(one.state, BrokerState::Silent);
+        let is_missed = |one: &BrokerStatus| {
+            one.broker == broker.to_string() && matches!(one.state, BrokerState::Silent | BrokerState::CutOff)
+        };
         status.as_ref().is_none_or(|status| status.brokers.iter().any(is_missed))
     }
 }

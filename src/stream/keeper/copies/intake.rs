@@ -22,7 +22,7 @@ impl Keeper {
         let stream = self.catalog.stream(id).ok().filter(|stream| !stream.subjects().is_empty())?;
         let smallest = Shape { subject: "".into(), bytes: 1, content_bytes: 0 };
         let refused = stream.last_refused.as_deref().filter(|(_, last)| *last == stream.state.last);
-        match self.check_shape(id, refused.map_or(&smallest, |(shape, _)| shape), Allowance::default()) {
+        match self.check_limits(id, refused.map_or(&smallest, |(shape, _)| shape), Allowance::default()) {
             // A message that is too large says nothing about the others.
             Err(StepError::Refused(error)) if !error.is(ErrorKind::MessageTooLarge) => Some(error.description),
             _ => None,

@@ -141,7 +141,12 @@ impl Keeper {
     }
 
     #[inline]
-    fn check_limits(&self, stream_id: StreamId, message: &Shape, allowance: Allowance) -> Result<(), StepError> {
+    pub(in crate::keeper) fn check_limits(
+        &self,
+        stream_id: StreamId,
+        message: &Shape,
+        allowance: Allowance,
+    ) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream_id)?.row.config;
         let content = message.content_bytes;
         if config.sealed {
