@@ -164,7 +164,7 @@ check 'a superuser sees all tenants that are not sealed against its broker' give
 check 'the socket shows all tenants of its broker' gives "$TENANTS" '["tenantA","tenantB","vault"]' operator $B sessions
 check 'names are escaped' prints 'odd.\\u\{202e\}' operator $B sessions --sort subscriptions
 check 'a cut list counts what it lacks' prints 'not shown: 2 tenants' operator $B sessions --limit 1
-check 'also in JSON' gives .omitted.tenants 2 operator $B sessions --limit 1 --json
+check 'also in JSON' gives .omitted.tenants 2 operator $B sessions --limit 1
 check 'top prints without a terminal' same "$(operator $B top --count 2 --interval 1 --json | jq .counts.tenants | xargs)" '3 3'
 
 say '# proposals'
