@@ -28,6 +28,7 @@ use crate::{WithHint as _, sites, usage};
 
 pub(super) mod apply;
 mod drain;
+mod last_usage;
 mod region;
 mod site;
 
