@@ -75,6 +75,7 @@ began=$SECONDS
 check 'the controller names the site' eventually $REPORT_SECONDS_MAX first_screen_names $FULL
 say "      after $((SECONDS - began)) s"
 check 'the check fails, and names the client' fails_with "$FULL reports: site full of acme refuses messages of readings, for full/press" on hq status --check
+check "the tenant's status has the site's problem, too" grep "^critical: $FULL reports: " <<<"$(on hq status --tenant acme)"
 
 trap 'signal_lost CONT; end_hosts' EXIT
 signal_lost STOP

@@ -56,7 +56,7 @@ pub(crate) struct StatusArgs {
     #[command(flatten)]
     report: Args,
 
-    /// Exits with 1 if a problem is critical. At the controller, this covers all brokers, also silent ones.
+    /// Exits with 1 if a problem is critical. At the controller, this covers all brokers, also silent ones. Not with --tenant.
     #[arg(long, conflicts_with_all = ["tenant", "revoked"])]
     check: bool,
 

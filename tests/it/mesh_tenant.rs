@@ -176,6 +176,13 @@ async fn changes_have_a_rate_and_never_replace_each_other() {
         let part = rules(vec![deny_write("alice", &format!("x{number}"))]);
         signed(&anna, now(), Some(TenantChange { base: held.digest, part }))
     };
+    // Dry runs leave the rate to the changes, also if these would be costly.
+    let of_region = Revocation::IssuedBefore { region: label("region-a"), agent: None, before: now() };
+    let part = TenantPart { revocations: vec![of_region], ..TenantPart::default() };
+    let check = signed(&anna, now(), Some(TenantChange { base: TenantChange::CHECK_ONLY, part }));
+    for _ in 0..=TENANT_CHANGES_BURST {
+        assert_eq!(send(&fabric, a.at(), "anna", &check).await.unwrap().unwrap().version, held.version);
+    }
     // Of two changes of one version, one wins.
     let one = change(&held, 100);
     let two = change(&held, 101);

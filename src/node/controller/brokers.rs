@@ -155,7 +155,7 @@ impl Known {
         let health = self.health.as_ref().map(|(_, health)| health);
         let state = match health {
             _ if is_expected && is_late => BrokerState::Silent,
-            _ if self.is_lost && self.called.is_some() => BrokerState::CutOff,
+            _ if self.is_lost && is_expected => BrokerState::CutOff,
             Some(health) if health.problems.is_empty() => BrokerState::Ok,
             Some(_) => BrokerState::Problems,
             None if self.sends_reports => BrokerState::Awaited,
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(states(BROKER_SILENT_SECONDS + 50), ["silent", "never-called", "silent", "silent"]);
         assert_eq!(brokers.list(at(60))[3].backup_age_s, Some(17));
         brokers.note_lost(|_| true);
-        assert_eq!(states(60), ["awaited", "never-called", "cut-off", "cut-off"]);
+        assert_eq!(states(60), ["cut-off", "never-called", "cut-off", "cut-off"]);
         brokers.note_lost(|_| false);
 
         follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::Revoked, BrokerState::Awaited]);

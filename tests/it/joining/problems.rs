@@ -171,12 +171,9 @@ fn a_clients_own_limit_is_a_warning_and_a_full_quota_is_critical_while_it_lasts(
     let file = "x".repeat(20_000);
     while succeeds(hq.command(&["stream", "put", "files", &file])) {}
     assert!(!succeeds(press.command(&["stream", "put", "readings", &file])));
-    says(
-        hq,
-        "status --check",
-        1,
-        "1 broker: 0 ok, 1 critical\ncritical: the home of acme refuses messages of readings, for hq/admin, hq/press.",
-    );
+    says(hq, "status --check", 1, "1 broker: 0 ok, 1 critical\ncritical: the home of acme refuses messages of ");
+    says(hq, "status", 0, "critical: the home of acme refuses messages of files, for hq/admin.");
+    says(hq, "status", 0, "critical: the home of acme refuses messages of readings, for hq/press.");
     said(hq, "stream purge files --yes", 0);
     says(hq, "status --check", 0, "warning: the home of acme has lately refused messages of readings");
 }

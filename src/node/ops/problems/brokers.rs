@@ -30,14 +30,10 @@ struct Likeness<'r> {
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let all =
         |is_wanted: &dyn Fn(&BrokerStatus) -> bool| Vec::from_iter(facts.brokers.iter().filter(|of| is_wanted(of)));
-    let is_lost = |of: &BrokerStatus| facts.mesh.lost.contains(&of.broker) && !facts.is_starting();
     let mut found = Vec::new();
     found.extend(silent(&all(&|of| of.state == BrokerState::Silent)));
-    found.extend(cut_off(
-        facts,
-        &all(&|of| of.state == BrokerState::CutOff || (of.state == BrokerState::Awaited && is_lost(of))),
-    ));
-    found.extend(awaited(facts, &all(&|of| of.state == BrokerState::Awaited && !is_lost(of))));
+    found.extend(cut_off(facts, &all(&|of| of.state == BrokerState::CutOff)));
+    found.extend(awaited(facts, &all(&|of| of.state == BrokerState::Awaited)));
     found.extend(reported(&facts.brokers));
     found.extend(cut_reports(&all(&|of| of.omitted > 0)));
     found

@@ -19,6 +19,7 @@ use super::facts::{Facts, Load, Log, Mesh, OwnCertificate, Standing, TenantLoad,
 use super::{Findings, find};
 use crate::context::Context;
 use crate::control_queue::KnownEdge;
+use crate::controller::brokers::BrokerStatus;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::status::{BundleStatus, Outlook};
 use crate::os::last_backup::LastBackup;
@@ -139,12 +140,22 @@ impl View<'_> {
             mesh,
             store,
         };
-        // Reports can name any tenant.
-        if self.is_whole() {
-            context.controller.brokers.note_lost(|broker| facts.mesh.lost.contains(broker));
-            facts.brokers = context.controller.brokers.list(self.now);
-        }
+        facts.brokers = self.brokers(&facts);
         facts
+    }
+
+    /// Returns the brokers that report to this one. For one tenant, they have only its problems.
+    fn brokers(&self, facts: &Facts) -> Vec<BrokerStatus> {
+        let known = &self.context.controller.brokers;
+        let Some(only) = self.only else {
+            known.note_lost(|broker| facts.mesh.lost.contains(broker) && !facts.is_starting());
+            return known.list(self.now);
+        };
+        let mut brokers = known.list(self.now);
+        for broker in &mut brokers {
+            broker.problems.retain(|problem| problem.tenant.as_deref() == Some(only.id().as_str()));
+        }
+        brokers
     }
 
     /// Returns true if the look is at the whole broker.

@@ -8,7 +8,8 @@ use super::problem::{Level, Problem, Step, naming};
 use crate::controller::health::Reason;
 use crate::streams::shortages::Shortage;
 
-pub(super) const QUOTA_REMEDY: &str = "Purge or limit a stream, or raise stream_bytes in the plan.";
+pub(super) const QUOTA_REMEDY: &str =
+    "Purge or limit a stream, or raise stream_bytes in the plan and run 'glocal fabric apply'.";
 
 pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     let store = &facts.store;
@@ -28,7 +29,9 @@ fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Pro
     let work = stream.as_ref().map_or_else(|| "requests".to_owned(), |stream| format!("messages of {stream}"));
     let title = format!("{} {verb} {work}{}", owner.store(), naming(clients));
     let level = Level::critical_if(*is_within_share && *is_lasting);
-    let problem = Problem::new(level, reason, title, format!("{lack} {remedy}"), step);
+    let is_over = *is_within_share && !is_lasting;
+    let cause = if is_over { format!("{lack} If that repeats: {remedy}") } else { format!("{lack} {remedy}") };
+    let problem = Problem::new(level, reason, title, cause, step);
     Some(Problem { stream: stream.clone(), ..problem.tenant(&owner.tenant).clients(clients).last(refusal.idle_ms) })
 }
 

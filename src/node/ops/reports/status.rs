@@ -76,7 +76,8 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         damaged_rows: facts.store.damaged_rows,
         outlook: facts.store.outlook,
         backup: facts.backup,
-        brokers: facts.brokers,
+        // The table's states are about all tenants.
+        brokers: if one.is_none() { facts.brokers } else { Vec::new() },
         ending_certificates: facts.clients.ending,
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.clients.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),

@@ -145,8 +145,8 @@ async fn submit(
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
     if change.is_check() {
-        // A check needs the same room in the rate as its change. It leaves the room to that change, unless it is much work.
-        if !is_costly && let Some(rate) = administration.rates.lock().get_mut(sender.tenant()) {
+        // A check needs the same room in the rate as its change. It reads no records, so it leaves the room to that change.
+        if let Some(rate) = administration.rates.lock().get_mut(sender.tenant()) {
             rate.refund(TENANT_CHANGE_SECONDS);
         }
         let bundle = Arc::clone(context.trust().bundle());

@@ -23,7 +23,7 @@ pub struct RefusalReport {
     pub is_within_share: bool,
     /// True if the same work would probably be refused now.
     pub is_lasting: bool,
-    /// The stream that was refused last, if the work was for one.
+    /// The stream that the work was for, if it is known.
     pub stream: Option<String>,
     /// The clients. The store's own work, such as a copy, has none.
     pub clients: ClientNames,
@@ -43,14 +43,13 @@ pub(in crate::keeper) struct Refusals {
 struct Cause {
     room: Room,
     is_within_share: bool,
-    /// The stream whose own limit it is.
-    limited: Option<StreamId>,
+    /// The stream that the work was for.
+    stream: Option<StreamId>,
 }
 
 #[derive(Debug, Default)]
 struct Record {
     at: Time,
-    stream: Option<StreamId>,
     /// Size of the last message that the quota has refused.
     bytes: u64,
     clients: RefusedClients,
@@ -63,14 +62,13 @@ impl Refusals {
         self.noted = None;
     }
 
-    fn note(&mut self, mut cause: Cause, stream: Option<StreamId>, now: Time) -> &mut Record {
+    fn note(&mut self, mut cause: Cause, now: Time) -> &mut Record {
         if self.records.len() >= REFUSAL_RECORDS_MAX && !self.records.contains_key(&cause) {
-            cause.limited = None;
+            cause.stream = None;
         }
         self.noted = Some(cause);
         let record = self.records.entry(cause).or_default();
         record.at = now;
-        record.stream = stream;
         record
     }
 }
@@ -82,14 +80,13 @@ impl Keeper {
         let Some(room) = room_of(error) else { return };
         // As in the ledger, no share is larger than half of a limit.
         let is_within_share = room == Room::Disk || (room == Room::Quota && bytes <= self.quota.bytes / 2);
-        let limited = (room == Room::Stream).then_some(stream);
-        self.refusals.note(Cause { room, is_within_share, limited }, Some(stream), self.now).bytes = bytes;
+        self.refusals.note(Cause { room, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
     }
 
     /// Counts and notes that the ledger has refused an account.
     pub(in crate::keeper) fn refuse_account(&mut self, account: AccountId, room: Room, is_within_share: bool) {
         self.ledger.refuse(account);
-        self.refusals.note(Cause { room, is_within_share, limited: None }, None, self.now);
+        self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
     }
 
     /// Returns true if an account, with `bytes` more, has no more than its share of a limit.
@@ -112,7 +109,7 @@ impl Keeper {
             Room::Disk | Room::Quota => (Room::Request, false),
             _ => (room, false),
         };
-        self.refusals.note(Cause { room, is_within_share, limited: None }, None, self.now);
+        self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
     }
 
     /// Ends the step of an operation. Adds its sender to the record of a refusal, if there was one.
@@ -140,7 +137,7 @@ impl Keeper {
                 Room::Disk => *is_full,
                 _ => idle_ms < PROBLEM_LASTING_MS,
             };
-            let stream = record.stream.and_then(|id| catalog.stream(id).ok());
+            let stream = cause.stream.and_then(|id| catalog.stream(id).ok());
             RefusalReport {
                 room: cause.room,
                 is_within_share: cause.is_within_share,
