@@ -89,7 +89,7 @@ if [ "$SITES" -gt 3 ]; then
 else
     check 'a site without a bridge is not ok' fails_with "^${LOST[0]}.(cut-off|silent)" on hq status --check
 fi
-checks node "$BROWSER/first-screen.js" --binary "$MESH_BIN" --state "$(state_of hq)" --executable "$CHROMIUM" --directory "$MESH_DIR" \
+checks node "$BROWSER/page-first-screen.js" --binary "$MESH_BIN" --state "$(state_of hq)" --executable "$CHROMIUM" --directory "$MESH_DIR" \
     --lost "${LOST[*]}" --full $FULL
 
 signal_lost CONT
