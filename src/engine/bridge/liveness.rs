@@ -9,8 +9,8 @@
 //! streams with new data get a probe.
 
 use glocal_core::limits::{
-    BRIDGE_STREAMS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS, LIVENESS_GAP_MS_MAX, METERED_PROBE_MS,
-    PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
+    BRIDGE_STREAMS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS, LIVENESS_GAP_MS_MAX, METERED_IDLE_MS_MAX,
+    METERED_PROBE_MS, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
 };
 use glocal_core::time::Time;
 
@@ -97,7 +97,9 @@ impl Liveness {
         let silent_micros = self.silent_micros.saturating_sub(self.grace_micros);
         let exceeds =
             |millis: u64, round_trips| silent_micros >= rtt_micros.saturating_mul(round_trips).max(millis * 1000);
-        if exceeds(DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
+        // No bridge survives such a round trip, so a pause of the machine is in the measurement. All time-outs would grow with it.
+        let is_rtt_spoilt = rtt_micros > METERED_IDLE_MS_MAX * 1000;
+        if is_rtt_spoilt || exceeds(DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
             Pulse::Dead
         } else if exceeds(SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
             Pulse::Silent
@@ -271,6 +273,13 @@ mod tests {
         let mut liveness = Liveness::new(1, Time(0));
         assert_eq!(liveness.check(1, 0, Time::from_millis(30_000)), Pulse::Heard, "what has come is not read yet");
         assert_eq!(silent_and_dead_after(liveness, 0), [800, 4_800], "the pause counts as 250 ms");
+    }
+
+    #[test]
+    fn a_bridge_ends_if_a_pause_has_spoilt_its_round_trip_time() {
+        let mut liveness = Liveness::new(1, Time(0));
+        assert_eq!(liveness.check(2, 20_000_000, Time::from_millis(100)), Pulse::Heard);
+        assert_eq!(liveness.check(3, 20_000_000_000, Time::from_millis(200)), Pulse::Dead);
     }
 
     #[test]
