@@ -25,6 +25,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
+  years      status, dry runs, exit codes and usage agree with the facts after each step of ten years of routine work and faults,
+             for ten seeds (run/tests/years_test.sh; 15 min)
   firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name
              each obstacle (run/tests/firewall_test.sh in full; needs root)
   recovery   a hub, a site and a cell come back from their backups; no kill, damage or full disk spoils a backup or a restore.
@@ -103,8 +105,8 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join firewall recovery turns power flips cost kills cell sites forward mqtt devices usage sessions judge migrate
-    timing modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+PARTS=(release clients upgrade failover links cuts join years firewall recovery turns power flips cost kills cell sites forward mqtt devices usage sessions judge
+    migrate timing modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -385,6 +387,11 @@ part_tunnels() {
         MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1
     done
     return "$failed"
+}
+
+# shellcheck disable=SC2329
+part_years() {
+    prepare python ip own_namespaces && MESH_BIN=$MESH_BIN run/tests/years_test.sh --years 10 --seeds "$TEST_SEED..$((TEST_SEED + 9))"
 }
 
 # shellcheck disable=SC2329

@@ -99,7 +99,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo cc make flock prlimit kill openssl) others=(git systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto small_tls)
-    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces tun tinyproxy)
+    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces own_namespaces tun tinyproxy)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -182,7 +182,7 @@ declare -A OPTIONS=(
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub,revocations' [forward_test]=--short
     [mqtt_model_test]=--short [routine_test]=--short [mqtt_proxy_test]=--short [device_keys_test]=--short [usage_test]=--short
-    [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+    [years_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
@@ -201,7 +201,7 @@ declare -A NEEDS=(
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto faketime'
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
-    [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python
+    [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python [years_test]='python ip own_namespaces'
     [tenant_file_test]='jq ip namespaces'
 )
 
@@ -223,8 +223,8 @@ SECOND_SUITES=(
     {buckets,forward,http,recovery,routine,sealed_tenant,services}_test
 )
 # The longest scripts start first, so that the run does not end with one of them alone.
-LONGEST=(enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test sites_test
-    mqtt_model_test recovery_test routine_test)
+LONGEST=(years_test enrolment_test http_test nats_streams_test page_test insider_test join_test nats_clients_test migrate_test cell_test
+    sites_test mqtt_model_test recovery_test routine_test)
 
 # start_script NAME
 start_script() {

@@ -33,6 +33,7 @@ declare -A ADVICE=(
     [nats_server]='apt-get update, or install nats-server 2.9'
     [promtool]='apt-get update, or install Prometheus'
     [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
+    [own_namespaces]='run as root, or allow namespaces of users: unshare -Urnmpf --mount-proc'
     [tun]='the device /dev/net/tun: modprobe tun'
     [actionlint]='install it, or micromamba'
     [cargo-deny]='cargo install --locked cargo-deny, or install micromamba'
@@ -61,6 +62,10 @@ has_chromium() { type -P chromium || type -P chromium-browser || type -P google-
 has_mosquitto() { type -P mosquitto && type -P mosquitto_pub; }
 has_small_tls() { cc -E -include bearssl.h -include mbedtls/ssl.h -include wolfssl/options.h - </dev/null; }
 has_namespaces() { ip netns add "glocal$$-probe" && ip netns del "glocal$$-probe"; }
+has_own_namespaces() (
+    # shellcheck source=run/lib/years.sh
+    source "$REPO/run/lib/years.sh" && probe
+)
 has_tun() { [ -w /dev/net/tun ]; }
 
 has() {

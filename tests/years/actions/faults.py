@@ -1,0 +1,128 @@
+"""Faults, and their repair. A host has one fault at a time, and the fabric two."""
+
+from years.actions import action
+from years.actions.files import set_in_plan
+from years.books import TENANTS, TENANTS_AT, Fault
+from years.clock import DAY, MINUTE
+from years.machines import HUB, address_of
+from years.world import CONTEXT_OF
+
+FAULTS_MAX = 2
+# An absence may outlast bundle and certificates, because a certificate is renewed until 90 days after its end.
+ABSENCE_DAYS_MAX = 50
+ARCHIVE_BYTES = 300_000
+
+
+def sites(books):
+    return books.sound_sites() if len(books.faults) < FAULTS_MAX else []
+
+
+def hosts(books):
+    return sites(books) + ([] if books.faults else [HUB])
+
+
+def stores(books):
+    groups = [(tenant, host) for host in hosts(books) for tenant in TENANTS_AT.get(host, TENANTS)]
+    return [group for group in groups if group not in books.storeless]
+
+
+def begin(world, kind, host, days_max, steps_max=4, **details):
+    steps = world.chance.randint(1, steps_max)
+    world.books.faults.append(Fault(kind, host, steps, (world.clock.today() + days_max - 1) * DAY, **details))
+
+
+@action(4, sites)
+async def cut(world, site):
+    await world.do(f"cut_off {site}")
+    begin(world, "cut", site, ABSENCE_DAYS_MAX)
+
+
+@action(2.5, lambda books: sites(books) + ([HUB] if sites(books) else []))
+async def kill(world, host):
+    world.devices.start_readings()
+    await world.do(f"kill_broker {host}")
+    world.books.lose_counts(host)
+    begin(world, "off", host, ABSENCE_DAYS_MAX, steps_max=2)
+
+
+@action(2, hosts)
+async def fill_disk(world, host):
+    await world.do(f"fill_disk {host}")
+    begin(world, "disk", host, world.books.away_days - 1)
+
+
+async def set_quota(world, tenant, host, size):
+    if host == HUB:
+        await world.do(set_in_plan(tenant, "stream_bytes", size) + " && on hq fabric apply --yes")
+    else:
+        await world.do(f"on hq fabric add site {tenant} {host}/b1 --as {host} --stream-bytes '{size}'")
+    # A full site deletes the readings that a restored hub would collect again.
+    world.books.backups.pop(HUB, None)
+    world.books.backups.pop(host, None)
+
+
+def at_store(tenant, host):
+    return f"--context {CONTEXT_OF[tenant]}" + ("" if host == HUB else f" --site {host}")
+
+
+@action(2, stores)
+async def fill_quota(world, store):
+    """A second stream has more than the whole quota."""
+    tenant, host = store
+    # Only a publisher at a site's broker stores there.
+    server = "" if host == HUB else f" --server {address_of(host)}:32010"
+    await world.do(f"on hq stream create archive {at_store(*store)}")
+    await world.do(
+        f"truncate -s {ARCHIVE_BYTES} archive && on hq stream put archive.old --file archive {at_store(*store)}{server}"
+    )
+    world.books.count_publish(host, tenant, bytes(ARCHIVE_BYTES), is_sure=True)
+    await set_quota(world, tenant, host, "256 KiB")
+    begin(world, "quota", host, ABSENCE_DAYS_MAX, tenant=tenant)
+
+
+async def set_clock(world, site, error_seconds):
+    await world.quiet_devices()
+    world.script.add(f"clock set {site} {error_seconds}")
+    before = world.clock.today(site)
+    world.clock.set_error(site, error_seconds)
+    # Days that a broker sees twice or never can have a mark.
+    days = sorted([before, world.clock.today(site)])
+    if days[0] != days[1]:
+        world.books.counts.lose(site, *days)
+
+
+@action(1.5, sites)
+async def set_clock_minutes_off(world, site):
+    """Nobody notices this for months."""
+    error_seconds = world.chance.choice([-10, -10, 10]) * MINUTE
+    await set_clock(world, site, error_seconds)
+    begin(world, "clock", site, 150, steps_max=10, error_seconds=error_seconds)
+
+
+@action(1, sites)
+async def set_clock_days_off(world, site):
+    error_seconds = world.chance.choice([-3, 3]) * DAY
+    await set_clock(world, site, error_seconds)
+    begin(world, "clock", site, ABSENCE_DAYS_MAX, error_seconds=error_seconds)
+
+
+@action(0, lambda books: books.faults)
+async def repair(world, fault):
+    host = fault.host
+    if fault.kind == "cut":
+        await world.do(f"reconnect {host}")
+    elif fault.kind == "off":
+        await world.do(f"on {host} start")
+        # The mark of a kill is also on the day of the next start, and on those between.
+        killed = max(day for where, day in world.books.counts.lossy if where == host and day <= world.clock.today())
+        world.books.counts.lose(host, killed, world.clock.today())
+        world.books.counts.counts_in.pop(host)
+    elif fault.kind == "disk":
+        await world.do(f"free_disk {host}")
+    elif fault.kind == "quota":
+        await world.do(f"on hq stream delete archive --yes {at_store(fault.tenant, host)}")
+        await set_quota(world, fault.tenant, host, "1 GiB")
+    else:
+        await set_clock(world, host, 0)
+    world.books.faults.remove(fault)
+    world.books.end(fault.kind, host)
