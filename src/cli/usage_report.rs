@@ -32,10 +32,10 @@ Examples:
   glocal usage --here                                 only this machine's broker; needs no controller
 
 On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own tenant, as its
-administrator. Days are those of UTC. The figures of today are about a minute old.
+administrator. Days are those of UTC. The figures of today are about a minute old. A warning names the
+brokers that are out of reach.
 
-Exit codes: 0 all is counted; 1 days are missing or marked, today lacks a broker that is out of reach, or the
-report has failed; 2 wrong usage.";
+Exit codes: 0 all finished days are complete, 1 days are missing or marked, or the report has failed, 2 wrong usage.";
 
 /// Number of gaps that the warnings name.
 const GAPS_SHOWN: usize = 20;
@@ -137,7 +137,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
     out.flush()?;
     tell(&report);
-    Ok(if report.gaps.is_empty() && report.silent.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn fetch(args: &Args) -> anyhow::Result<Report> {

@@ -46,8 +46,7 @@ impl List {
     /// Returns the lines of the problems that can keep a new bundle from this broker.
     pub(super) fn about_rules(&self) -> impl Iterator<Item = String> {
         let is_about_rules = |problem: &&Problem| {
-            problem.brokers.is_empty()
-                && matches!(problem.kind, Kind::Bundle | Kind::File | Kind::Enrolment | Kind::Edge)
+            problem.brokers.is_empty() && matches!(problem.kind, Kind::Bundle | Kind::File | Kind::Enrolment)
         };
         self.problems.iter().filter(is_about_rules).map(line)
     }
