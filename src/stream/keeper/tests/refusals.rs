@@ -29,13 +29,14 @@ fn a_quota_that_another_stream_has_filled_is_a_failure_until_there_is_room() {
     home.create("files", json!({ "subjects": ["files"] }));
     while !is_refused(&mut home, "plant/filler", "files", 500) {}
     assert!(is_refused(&mut home, "plant/press", "readings", 500));
-    let both = "plant/filler, plant/press".to_owned();
-    assert_eq!(refusals(&mut home), [(Room::Quota, true, true, both.clone())]);
+    let each =
+        |is_lasting| ["plant/press", "plant/filler"].map(|name| (Room::Quota, true, is_lasting, name.to_owned()));
+    assert_eq!(refusals(&mut home), each(true), "each stream has its own clients");
     home.pass(PROBLEM_RECENT_MS - 1);
     assert!(refusals(&mut home)[0].2, "time alone ends no cause");
 
     home.ask("STREAM.PURGE.files", &json!({}));
-    assert_eq!(refusals(&mut home), [(Room::Quota, true, false, both)]);
+    assert_eq!(refusals(&mut home), each(false));
     home.pass(1);
     assert_eq!(refusals(&mut home), []);
 }
