@@ -21,8 +21,8 @@ enter() {
 # probe: succeeds if this machine allows all that the test needs.
 probe() { enter sh -c 'ip link add one type veth peer name two && ip rule add iif one blackhole && mount -t tmpfs none /tmp'; }
 
-# set_up DIRECTORY: makes the machines there.
-set_up() {
+# make_machines DIRECTORY: makes the machines there.
+make_machines() {
     local host
     mount -t tmpfs none "$1"
     cd "$1" || return

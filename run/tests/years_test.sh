@@ -55,7 +55,7 @@ mkdir "$MESH_DIR/machines"
 # live SEED: each seed mounts a file system of its own on the same directory.
 live() {
     # shellcheck disable=SC2016 # the inner shell expands them
-    enter bash -ec 'source "$0" && set_up "$1" && python3 -P -m years "${@:2}"' "$REPO/run/lib/years.sh" "$MESH_DIR/machines" \
+    enter bash -ec 'source "$0" && make_machines "$1" && python3 -P -m years "${@:2}"' "$REPO/run/lib/years.sh" "$MESH_DIR/machines" \
         --seed "$1" --keep "$MESH_DIR/$1" "${OPTIONS[@]}" >"$MESH_DIR/$1.out" 2>&1
 }
 

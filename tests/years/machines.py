@@ -20,7 +20,7 @@ HEAD = """\
 source "$PWD/run/lib/years.sh"
 export MESH_BIN=${{MESH_BIN:-{binary}}}
 [ -n "${{YEARS_ENTERED:-}}" ] || {{ enter bash "$0"; exit; }}
-set_up "$(mktemp -d)"
+make_machines "$(mktemp -d)"
 run_devices &
 """
 TAIL = """\
