@@ -26,6 +26,7 @@ mod unproved;
 mod verifier;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{KeyId, LeafName, Principal, Role};
@@ -133,8 +134,10 @@ pub struct Trust {
     /// Links and roots that the controller has announced, see [`successors`].
     successors: Arc<[CertificateDer<'static>]>,
     bundle: Arc<Bundle>,
-    /// Time at which this node has taken the bundle. For the one of its start, it is the time of the signature.
-    bundle_since: UnixTime,
+    /// Time at which this node has taken the bundle. No step of the wall clock changes it.
+    bundle_since: Instant,
+    /// Age of the bundle of this node's start at that time, in seconds. It is 0 for later bundles.
+    bundle_age_seconds: u64,
     identity: NodeIdentity,
     /// Time at which the first certificate of this node's chain expires, including the root.
     identity_ends: UnixTime,
@@ -167,7 +170,8 @@ impl Trust {
             configured_roots: roots,
             roots: used,
             successors: Arc::default(),
-            bundle_since: bundle.head().issued,
+            bundle_since: Instant::now(),
+            bundle_age_seconds: now.0.abs_diff(bundle.head().issued.0),
             bundle,
             identity_ends: identity.not_after(),
             identity,
@@ -207,11 +211,13 @@ impl Trust {
             return Err(TrustError::Equivocation { epoch, version });
         }
         let roots = self.configured_roots.listed_in(&new.roots).ok_or(TrustError::NoCommonRoot)?;
-        let bundle_since = if new == old { self.bundle_since } else { now };
+        let (bundle_since, bundle_age_seconds) =
+            if new == old { (self.bundle_since, self.bundle_age_seconds) } else { (Instant::now(), 0) };
         let mut trust = Self {
             roots,
             bundle,
             bundle_since,
+            bundle_age_seconds,
             options,
             identity_ends: identity.not_after(),
             identity,
@@ -279,8 +285,9 @@ impl Trust {
     }
 
     /// Refuses the sessions of a tenant whose site at this node is paused. The reason makes clients try again.
-    pub(crate) fn check_pause(&self, tenant: &TenantId, now: UnixTime) -> Result<(), Deny> {
-        let is_paused = self.bundle.is_paused(tenant.as_str(), self.node(), now.0.abs_diff(self.bundle_since.0));
+    pub(crate) fn check_pause(&self, tenant: &TenantId) -> Result<(), Deny> {
+        let held_seconds = self.bundle_age_seconds + self.bundle_since.elapsed().as_secs();
+        let is_paused = self.bundle.is_paused(tenant.as_str(), self.node(), held_seconds);
         if is_paused { Err(Deny::ShuttingDown) } else { Ok(()) }
     }
 

@@ -15,7 +15,7 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
     if !principal.is_same_but_for_expiry(admitted) {
         return Err(Deny::CertRevoked);
     }
-    context.trust().check_pause(principal.tenant(), unix_now())?;
+    context.trust().check_pause(principal.tenant())?;
     context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
 }
 
