@@ -73,11 +73,12 @@ cut_off() { rules add "$1"; }
 reconnect() { rules del "$1"; }
 
 rules() {
-    local host
+    # Two hosts that are cut off have the same rules between them, which their priorities keep apart.
+    local host priority=10${NETWORK_OF[$2]##*.}
     for host in "${!NETWORK_OF[@]}"; do
         [ "$host" != "$2" ] || continue
-        echo "rule $1 priority 100 iif $2 to ${NETWORK_OF[$host]}.2 blackhole"
-        echo "rule $1 priority 100 iif $host to ${NETWORK_OF[$2]}.2 blackhole"
+        echo "rule $1 priority $priority iif $2 to ${NETWORK_OF[$host]}.2 blackhole"
+        echo "rule $1 priority $priority iif $host to ${NETWORK_OF[$2]}.2 blackhole"
     done | ip -batch -
 }
 

@@ -61,10 +61,11 @@ fill() {
 }
 
 must 'the controller starts' start_controller acme
+must 'it gets a stream for all sites' eventually 20 on hq stream create readings --at-sites
 must 'a metered site joins' join_broker $FULL acme --site --metered --stream-bytes 100KiB
 for ((site = 1; site < SITES; site++)); do must "site $site joins" join_broker "s$site/b$site" acme --site; done
 must 'a client joins' join_agent acme/full/press press
-must 'all sites get a stream' on hq stream create readings --at-sites --wait
+must 'all sites have the stream' on hq stream create readings --at-sites --update --wait 5m
 must 'the metered site gets a second one' on hq stream create files --site full
 ALL=$((SITES + 1))
 check 'all brokers are ok' eventually 120 begins_with "$ALL brokers: $ALL ok"

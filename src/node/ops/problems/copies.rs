@@ -26,7 +26,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
 fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
     let brokers = owner.lost_stores.get(&None).filter(|_| !facts.is_starting())?.join(", ");
     let title = format!("{} cannot reach its home at {brokers}", owner.store());
-    let cause = "It stores messages until its quota is full, and catches up by itself.";
+    let cause = "It stores messages until its quota is full, and catches up when a bridge is back.";
     Some(Problem::new(Level::Critical, Reason::HomeCutOff, title, cause, facts.ask("edges")).tenant(&owner.tenant))
 }
 
