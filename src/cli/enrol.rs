@@ -225,8 +225,11 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
     }
     if !places.is_empty() && !args.dry_run {
         folder::prepare(&args.out)?;
-        let revoked =
-            revoke::group::revoke(&args.actor.actor()?, tenant, &places, &Consent::default(), WaitArgs::default())?;
+        let actor = args.actor.actor()?;
+        let revoked = revoke::group::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
+        if !revoke::schedules::name(&actor, tenant, &places) {
+            complain("note", crate::rules::SCHEDULES_STAY);
+        }
         if let Some(open) = revoked.open.filter(|open| !open.is_empty()) {
             complain(
                 "warning",

@@ -33,6 +33,7 @@ use super::{tenant, usage};
 
 mod enrolled;
 pub(super) mod group;
+pub(super) mod schedules;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -89,13 +90,19 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return group::run(choice, yes || force, &consent, &common);
     }
     if let Some(agent) = agent {
-        return match common.actor()? {
+        let mut revoked = None;
+        let result = match common.actor()? {
             Actor::Operator(control) => {
                 let control = control.with(consent);
-                control.installation.as_owner(|| of_agent(&control, &agent, force, json))
+                control.installation.as_owner(|| of_agent(&control, &agent, force, json, &mut revoked))
             }
-            Actor::Administrator(options) => as_administrator(&options, &agent, force, &consent, &common),
+            Actor::Administrator(options) => as_administrator(&options, &agent, force, &consent, &common, &mut revoked),
         };
+        // The contexts are those of the user, so this must not run as the owner of the broker's files.
+        if let Some((tenant, place)) = revoked {
+            schedules::name(&common.actor()?, &tenant, &[place]);
+        }
+        return result;
     }
     if common.connect.has_context_flag() {
         return Err(usage(
@@ -145,7 +152,14 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     }
 }
 
-fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::Result<ExitCode> {
+/// Sets `revoked` as soon as the revocation is signed, because a later step can still fail.
+fn of_agent(
+    control: &Control,
+    agent: &str,
+    force: bool,
+    json: bool,
+    revoked: &mut Option<(TenantId, NodeId)>,
+) -> anyhow::Result<ExitCode> {
     let turn = control.turn()?;
     let plan = control.directory.applied()?;
     // After a restore, the rules in force can have tenants and regions that the plan lacks.
@@ -173,6 +187,7 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
     let revocations = Revocations { of_agents: [(tenant.clone(), of_agent)].into(), ..Revocations::default() };
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
+    *revoked = Some((tenant.clone(), place.clone()));
     warn_of_open_tokens(&tokens, &name);
     let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
     let enrolled = control.decide(|issuer| Ok(issuer.enrolled(&tenant, Some(&place))?));
@@ -198,6 +213,7 @@ fn as_administrator(
     force: bool,
     consent: &Consent,
     common: &Common,
+    revoked: &mut Option<(TenantId, NodeId)>,
 ) -> anyhow::Result<ExitCode> {
     let (wait, json) = (common.change.wait, common.json);
     let (tenant, place) = parse_agent(agent)?;
@@ -222,6 +238,7 @@ fn as_administrator(
         check_spelling(agent, tokens, Vec::new())?;
     }
     let version = tenant::revoke(options, &tenant, consent, || vec![all_of(&place)])?;
+    *revoked = Some((tenant.clone(), place.clone()));
     warn_of_open_tokens(&tokens.unwrap_or_default(), agent);
     let open = match &reporter {
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,

@@ -25,7 +25,7 @@ mod pipe;
 mod pull;
 mod put;
 mod report;
-mod schedules;
+pub(crate) mod schedules;
 pub(super) mod settings;
 mod site_data;
 pub(super) mod table;

@@ -32,6 +32,7 @@ mod change;
 mod declared;
 mod desk;
 mod requests;
+mod room;
 mod safeguard;
 mod steps;
 mod streams;

@@ -17,6 +17,10 @@ pub const API_LEVEL: u32 = 4;
 
 /// Key of a stream's metadata whose value `true` says that the stream exists at every site.
 pub const AT_SITES_KEY: &str = "glocal.at_sites";
+/// Key of a stream's metadata whose value `false` refuses new schedules. No update can turn `allow_msg_schedules` off.
+pub const SCHEDULES_KEY: &str = "glocal.schedules";
+/// End of the first token of the subjects under which the schedules of a stream of the command line wait. It follows the stream's name.
+pub const SCHEDULES_SUFFIX: &str = "-scheduled";
 /// Key of a consumer's metadata that names the subject for messages that were given up.
 pub const DEAD_LETTER_KEY: &str = "glocal.dead_letter";
 /// Key of a consumer's metadata for clients without the setting `max_ack_pending_per_subject`.

@@ -31,6 +31,8 @@ pub enum Room {
     Quota,
     /// The disk.
     Disk,
+    /// The part of a site that is not reserved for other writers.
+    Backlog,
     /// Memory for configurations, message ids and batches.
     StreamMemory,
     /// Memory for stored MQTT sessions.

@@ -314,15 +314,6 @@ pub(crate) fn is_nearly_full(path: &Path, reusable_bytes: u64) -> bool {
     needed.saturating_mul(100) > usable.saturating_mul(STORE_DISK_PERCENT_MAX)
 }
 
-/// Space of an embedded store on its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskUse {
-    /// Bytes that its rows take, without those in the log.
-    pub used_bytes: u64,
-    /// Bytes by which they can grow before the disk counts as full.
-    pub room_bytes: u64,
-}
-
 /// Returns the bytes that can be added before [`is_nearly_full`] returns true, or `None` if the disk does not tell.
 pub(crate) fn room_bytes(path: &Path, reusable_bytes: u64) -> Option<u64> {
     let disk = rustix::fs::statvfs(path).ok()?;

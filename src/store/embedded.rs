@@ -37,9 +37,10 @@ use redb::Database;
 use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
 pub(crate) use self::values::UnlinkedValues;
+use crate::DiskUse;
 use crate::StoreError;
 use crate::courtesy::Courtesy;
-use crate::disk::{self, Disk, DiskUse};
+use crate::disk::{self, Disk};
 use crate::edit::Edits;
 use crate::embedded::snapshot::{Snapshot, View, damaged};
 use crate::lag::Lag;
@@ -159,6 +160,8 @@ pub(crate) struct Embedded {
     unknown: Mutex<Vec<u64>>,
     had_files: AtomicBool,
     is_full: AtomicBool,
+    /// Result of the last [`Self::measure`].
+    pub(crate) measured: Mutex<Option<DiskUse>>,
     pub(crate) lag: Lag,
     signals: Arc<Signals>,
 }
@@ -183,6 +186,7 @@ impl Embedded {
             unknown: Mutex::default(),
             had_files: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            measured: Mutex::default(),
             lag: Lag::default(),
             signals: Arc::default(),
         }
@@ -222,6 +226,11 @@ impl Embedded {
         let reusable_bytes = self.reusable_bytes(sizes);
         let used_bytes = self.allocated_bytes().saturating_sub(reusable_bytes) + segment_bytes;
         Some(DiskUse { used_bytes, room_bytes: disk::room_bytes(&self.path, reusable_bytes)? })
+    }
+
+    /// Returns the limits for the room that the disk had at the last measurement.
+    fn fitted_limits(&self) -> Limits {
+        self.measured.lock().map_or(self.limits, |disk| self.limits.within(disk.room_bytes))
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -281,6 +290,8 @@ impl Embedded {
         if let Some(sizes) = sizes {
             self.measure_with(sizes);
         }
+        let measured = self.disk_use();
+        *self.measured.lock() = measured;
     }
 
     fn measure_with(&self, sizes: Sizes) {

@@ -57,10 +57,11 @@ mod verified;
 mod version;
 
 pub use archive::ImportTarget;
-pub use disk::{DiskUse, is_no_space, with_reserve};
+pub use disk::{is_no_space, with_reserve};
 pub use embedded::NO_STORE_FILE;
 pub use encrypted::{EncryptedStore, Import, Inspection, Standing, verify_export};
 pub use error::StoreError;
+pub use glocal_stream::store::DiskUse;
 pub use keys::Keys;
 pub use local::Local;
 pub use postgres::{CellStatus, Database, DatabaseUrl, Setup, TlsSource, UrlError};

@@ -76,6 +76,13 @@ impl Limits {
         compaction_step_bytes: 1024 * 1024,
     };
 
+    /// Returns the limits for a disk with this much room. Deleted values stay on the disk until a checkpoint has seen them, and until
+    /// their segment is empty or compacted. On a small disk, all of that must happen before the room is gone.
+    pub(crate) fn within(self, room_bytes: u64) -> Self {
+        let part = |divisor: u64| (room_bytes / divisor).max(self.compaction_step_bytes);
+        Self { segment_bytes: self.segment_bytes.min(part(16)), dead_bytes: self.dead_bytes.min(part(2)), ..self }
+    }
+
     /// Returns the limits of a cell that may use this much memory. A row costs PostgreSQL far more than redb, and most jobs of a queue
     /// end before a large memtable is full. The memory holds both memtables, the buffers of their commits, and the statement of a
     /// checkpoint.

@@ -152,6 +152,11 @@ impl Local {
         self.encrypted.tables.is_full()
     }
 
+    /// Returns the last result of [`Self::disk_use`] that the store has got by itself, without I/O. It is at most a second old.
+    pub fn measured_disk_use(&self) -> Option<DiskUse> {
+        *self.encrypted.tables.embedded()?.measured.lock()
+    }
+
     /// Returns true if checkpoints lag so far that all commits will soon wait, without I/O. The home should slow large writers.
     pub fn is_behind(&self) -> bool {
         self.encrypted.tables.lag().is_behind()

@@ -36,7 +36,7 @@ use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Rights, Sites, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::key::Key;
-use crate::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
+use crate::store::{CommitError, DiskUse, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
 mod cycle;
 mod member;
@@ -121,6 +121,7 @@ pub struct Home {
     /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
     polled_at: Time,
     is_full: bool,
+    disk: Option<DiskUse>,
     is_leaving: bool,
     /// Faults without the losses of present members.
     faults: Faults,
@@ -147,6 +148,7 @@ impl Default for Home {
             shared_until: Time::default(),
             polled_at: Time::default(),
             is_full: false,
+            disk: None,
             is_leaving: false,
             faults: Faults::default(),
             actions: Vec::new(),
@@ -239,6 +241,11 @@ impl Home {
     /// Says if the disk is full. Then new messages are refused, and messages can still be acknowledged and deleted.
     pub const fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
+    }
+
+    /// Tells the space on the disk. A site makes room before the disk is full.
+    pub const fn set_disk(&mut self, disk: Option<DiskUse>) {
+        self.disk = disk;
     }
 
     /// Says if this broker is about to hand its store over. Then all answers wait for their commits, so that the successor forgets none.
@@ -540,6 +547,9 @@ impl Home {
         }
         let member = self.members.get_mut(&tenant)?;
         member.keeper.is_full = self.is_full;
+        if let Some(disk) = self.disk {
+            member.keeper.measure_disk(disk);
+        }
         let Access::Owned(term) = member.access else { return None };
         if self.throttle.holds(tenant) {
             return None;

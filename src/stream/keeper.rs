@@ -58,10 +58,13 @@ mod steps;
 mod tests;
 mod writers;
 
+use bounds::backlog::Backlogs;
 use bounds::budget::Budget;
+use bounds::capacity::Measured;
 use bounds::ledger::Ledger;
 pub use bounds::refusals::RefusalReport;
 use bounds::refusals::Refusals;
+use bounds::rolling::Rolled;
 pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use bounds::usage::{Lost, Totals};
 use consuming::flow::Flow;
@@ -188,6 +191,10 @@ pub(crate) struct Keeper {
     /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a call.
     sessions: Option<Box<Sessions>>,
     ledger: Ledger,
+    backlogs: Backlogs,
+    /// At a site: the space on its disk, if the store has told it.
+    measured: Option<Measured>,
+    rolled: Rolled,
     refusals: Refusals,
     /// Accounting of retained messages. It is `None` unless a session store is open.
     writers: Option<Writers>,
@@ -243,6 +250,9 @@ impl Keeper {
             definitions: Definitions::default(),
             sessions: None,
             ledger: Ledger::default(),
+            backlogs: Backlogs::default(),
+            measured: None,
+            rolled: Rolled::default(),
             refusals: Refusals::default(),
             writers: None,
             cache: Cache::default(),

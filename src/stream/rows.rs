@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::limits::RESERVE_PERIODS;
 use glocal_core::sender;
 use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,19 @@ pub(crate) struct StreamRow {
     pub(crate) mapped_by: Option<Box<str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) defined: Option<Box<Defined>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) written: Option<Box<Written>>,
+}
+
+/// Counts of the writers of a site's log, as of some time. They are stored only now and then.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Written {
+    /// Last sequence of the stream at that time.
+    pub(crate) seq: u64,
+    /// Number of the running period since 1970.
+    pub(crate) period: u64,
+    /// For each writer: its account, its uncollected bytes, and its bytes in each period, the running one first.
+    pub(crate) writers: Vec<(u64, u64, [u64; RESERVE_PERIODS])>,
 }
 
 /// State of the definition of a stream that exists at every site. A site keeps only its time.
@@ -167,6 +181,7 @@ impl StreamRow {
             migration: None,
             mapped_by: None,
             defined: None,
+            written: None,
         }
     }
 

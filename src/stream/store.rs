@@ -38,6 +38,15 @@ pub trait Store: Send + Sync + 'static {
     fn commit(&self, changes: &[TenantChanges]) -> impl Future<Output = Result<(), CommitError>> + Send;
 }
 
+/// Space of an embedded store on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskUse {
+    /// Bytes that its rows take, without those in the log.
+    pub used_bytes: u64,
+    /// Bytes by which they can grow before the disk counts as full.
+    pub room_bytes: u64,
+}
+
 /// Number that grows with each [`Store::own`] of a tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);

@@ -171,6 +171,9 @@ pub(super) fn run(
         out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
         out.lines(still_connects("each of them", open.unwrap_or_default()))
     })?;
+    if revoked.is_some() {
+        super::schedules::name(&actor, &group.tenant, &places);
+    }
     require_whole(&found)?;
     version.map_or(Ok(()), |version| reach::require(wait, version, open))?;
     Ok(ExitCode::SUCCESS)

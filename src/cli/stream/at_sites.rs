@@ -117,6 +117,11 @@ pub(crate) fn own_sources(config: &StreamConfig) -> impl Iterator<Item = &Source
     config.sources.iter().filter(|source| !(is_marked(config) && is_collector(config, source)))
 }
 
+/// Returns the sites that should have a marked stream.
+pub(crate) fn sites_of(info: &StreamInfo) -> impl Iterator<Item = String> {
+    states(info).into_iter().map(|state| state.site)
+}
+
 fn states(info: &StreamInfo) -> Vec<SiteState> {
     let states = info.json().get("sites").and_then(|sites| Vec::<SiteState>::deserialize(sites).ok());
     states.into_iter().flatten().map(|state| SiteState { stream: info.config.name.clone(), ..state }).collect()

@@ -234,7 +234,12 @@ impl Home {
         if self.streams.site_name().is_some() {
             return None;
         }
-        let streams = self.streams.at_site(&site_of_broker(&self.client).await?).ok()?;
+        self.at_site(&site_of_broker(&self.client).await?)
+    }
+
+    /// Returns the same connection for a site. Returns `None` if no site can have this name.
+    pub(crate) fn at_site(&self, site: &str) -> Option<Self> {
+        let streams = self.streams.at_site(site).ok()?;
         Some(Self { streams, ..Self::new(self.client.clone(), self.timeout, self.json) })
     }
 
@@ -329,7 +334,8 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
         K::BackoffTooLong => "--deliveries must be at least the number of times in --lease",
         K::AboveRate => "try again later, or ask the operator to raise the tenant's rates",
         K::NoSchedules => {
-            "the stream needs the setting allow_msg_schedules, which 'glocal stream create' gives new streams"
+            "the stream needs allow_msg_schedules, which 'glocal stream create' gives new streams, and no 'schedules = false' in \
+             the tenant's file"
         }
         K::SchedulePattern => "--every needs at least 1s",
         K::SubjectsOverlap => "'glocal stream list' shows the subjects in use; choose other ones with --subject",

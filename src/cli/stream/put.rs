@@ -78,7 +78,7 @@ pub(super) struct Args {
 
 /// Returns the first token of the subjects under which the scheduled messages of a stream wait.
 pub(crate) fn schedules_of(stream: &str) -> String {
-    format!("{stream}-scheduled")
+    format!("{stream}{}", glocal_core::jetstream::SCHEDULES_SUFFIX)
 }
 
 /// Runs the command. After the first error it reads no more input, but still reports all messages that are stored.

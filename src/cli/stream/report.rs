@@ -166,8 +166,9 @@ fn consumer_row(info: &ConsumerInfo) -> Vec<String> {
 #[command(after_help = "\
 Examples:
   glocal stream usage
-  glocal stream usage --json | jq '.bytes / .limits.bytes'
+  glocal stream usage --json | jq '.used_bytes / .limits.bytes'
 
+The first row is all that counts for the quota: streams, buckets, retained messages and the queues of MQTT sessions.
 The last four numbers are totals since the tenant's first message.")]
 pub(super) struct Usage {}
 
@@ -175,12 +176,17 @@ pub(super) struct Usage {}
 pub(super) async fn usage(home: &Home, _: Usage) -> anyhow::Result<ExitCode> {
     let usage = home.ask("usage", "USAGE", Value::Null).await?;
     let row = |key: &str| {
-        let show = |amount| if key == "bytes" { show_size(amount) } else { amount.to_string() };
+        let show = |amount| if key.ends_with("bytes") { show_size(amount) } else { amount.to_string() };
         let quota = at(&usage, &format!("/limits/{key}")).as_u64().map(|quota| format!(" of {}", show(quota)));
-        vec![key.to_owned(), show(number(&usage, &format!("/{key}"))) + &quota.unwrap_or_default()]
+        let queued = if key == "bytes" { number(&usage, "/queued_bytes") } else { 0 };
+        vec![key.to_owned(), show(number(&usage, &format!("/{key}")) + queued) + &quota.unwrap_or_default()]
     };
-    let keys = ["bytes", "streams", "consumers", "messages", "published", "delivered", "acknowledged", "dead"];
-    output::print(home.json, &usage, |out| out.table(&["", ""], &keys.map(row)))
+    let of_mqtt =
+        ["queued_bytes", "retained_bytes"].into_iter().filter(|key| number(&usage, &format!("/limits/{key}")) > 0);
+    let rolled = (number(&usage, "/rolled") > 0).then_some("rolled");
+    let counts = ["streams", "consumers", "messages", "published", "delivered", "acknowledged", "dead"];
+    let rows = Vec::from_iter(std::iter::once("bytes").chain(of_mqtt).chain(rolled).chain(counts).map(row));
+    output::print(home.json, &usage, |out| out.table(&["", ""], &rows))
 }
 
 /// Arguments of `glocal stream metrics`.

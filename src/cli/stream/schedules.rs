@@ -31,18 +31,25 @@ pub(super) struct Args {
 
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
-    let streams = match args.stream {
+    let schedules = list(home, args.stream, &args.subject).await?;
+    let row = |schedule: &Value| {
+        cells(schedule, &["stream", "seq", "subject", "schedule", "target", "created", "next", "author"])
+    };
+    let header = ["STREAM", "SEQUENCE", "SUBJECT", "SCHEDULE", "TARGET", "CREATED", "NEXT", "AUTHOR"];
+    print_list(home, &schedules, &header, row, "no schedules")
+}
+
+/// Returns the schedules of one stream of a store, or of all, whose subjects match a filter.
+pub(crate) async fn list(home: &Home, stream: Option<String>, filter: &str) -> anyhow::Result<Vec<Value>> {
+    let streams = match stream {
         Some(stream) => vec![stream],
         None => streams_with_schedules(home).await?,
     };
     let mut schedules = Vec::new();
     for stream in &streams {
-        schedules.extend(schedules_of(home, stream, &args.subject).await?);
+        schedules.extend(schedules_of(home, stream, filter).await?);
     }
-    let row =
-        |schedule: &Value| cells(schedule, &["stream", "seq", "subject", "schedule", "target", "created", "next"]);
-    let header = ["STREAM", "SEQUENCE", "SUBJECT", "SCHEDULE", "TARGET", "CREATED", "NEXT"];
-    print_list(home, &schedules, &header, row, "no schedules")
+    Ok(schedules)
 }
 
 /// Returns the names of the streams that allow schedules.

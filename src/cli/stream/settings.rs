@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use glocal_client::{ConsumerConfig, Discard, Retention, Source, StreamConfig};
 use glocal_core::home::subjects_collide;
-use glocal_core::jetstream::{ORDER_KEY, SYNC_KEY};
+use glocal_core::jetstream::{ORDER_KEY, SCHEDULES_KEY, SYNC_KEY};
 use glocal_core::limits::DUPLICATE_WINDOW_NS_DEFAULT;
 use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_KEY;
@@ -23,6 +23,7 @@ pub(crate) struct Given {
     pub(crate) mirror: Option<Source>,
     pub(crate) is_queue: Option<bool>,
     pub(crate) stores_sender: Option<bool>,
+    pub(crate) takes_schedules: Option<bool>,
     /// True for a stream that exists at every site, and false for one that does not.
     pub(crate) at_sites: Option<bool>,
     pub(crate) limits: Limits,
@@ -100,6 +101,9 @@ impl Settings for Given {
                 )
                 .off("no-sender", "With --update: stores no senders any more. Those of the stored messages stay")
                 .shown(|config| show::switch(config.metadata.get(SENDER_KEY).is_some_and(|value| value == "true"))),
+            Row::<Self>::new(Form::Switch(|given, is_on| given.takes_schedules = Some(is_on)))
+                .key("schedules")
+                .shown(|config| refuses_schedules(config).then(|| false.to_string())),
             Row::<Self>::new(Form::Period(|given, age| given.limits.max_age = Some(age)))
                 .key("max_age")
                 .flag("max-age", "Maximum age of a message, such as 7d")
@@ -207,12 +211,26 @@ impl Given {
             Some(false) => config.metadata.remove(SENDER_KEY),
             None => None,
         };
+        self.apply_schedules(config);
         self.limits.apply(config);
         if let Some(is_marked) = self.at_sites {
             at_sites::set_mark(config, is_marked);
         }
         if is_at_home && at_sites::is_marked(config) && !self.sources.as_ref().is_some_and(Vec::is_empty) {
             at_sites::collect(config);
+        }
+    }
+
+    fn apply_schedules(&self, config: &mut StreamConfig) {
+        match self.takes_schedules {
+            Some(false) => config.metadata.insert(SCHEDULES_KEY.to_owned(), "false".to_owned()),
+            Some(true) => config.metadata.remove(SCHEDULES_KEY),
+            None => None,
+        };
+        // A store knows a stream of the command line by its subject for schedules. Without that, writers could delete their history.
+        let is_stated = self.subjects.is_some() || self.takes_schedules.is_some();
+        if is_stated && config.allow_msg_schedules && !config.subjects.contains(&schedule_subject(&config.name)) {
+            config.metadata.entry(SCHEDULES_KEY.to_owned()).or_insert_with(|| "true".to_owned());
         }
     }
 }
@@ -273,6 +291,11 @@ impl Reader {
 fn usual_window(config: &StreamConfig) -> Duration {
     let longest = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
     longest.min(Duration::from_nanos(DUPLICATE_WINDOW_NS_DEFAULT))
+}
+
+/// Returns true if the metadata of a stream refuses new schedules.
+pub(crate) fn refuses_schedules(config: &StreamConfig) -> bool {
+    config.metadata.get(SCHEDULES_KEY).is_some_and(|value| value == "false")
 }
 
 fn schedule_subject(stream: &str) -> String {

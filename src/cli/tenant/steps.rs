@@ -9,6 +9,7 @@ use glocal_settings::Problem;
 use serde_json::{Value, json};
 
 use super::declared::{Consumer, Declared, Entry};
+use super::room;
 use crate::bucket::settings::{Bucket, updated};
 use crate::stream::settings::{Given, Reader, collide, consumer_defaults, covers, dead_letter_stream, own_subjects};
 use crate::stream::table::{Keys, Settings};
@@ -74,6 +75,9 @@ impl Steps {
         declared.buckets.iter().for_each(|entry| steps.add_bucket(held, entry));
         declared.consumers.iter().for_each(|entry| steps.add_consumer(held, entry));
         declared.streams.iter().for_each(|entry| steps.warn_of_unread(held, declared, &entry.name));
+        if !declared.is_empty() {
+            steps.warnings.extend(room::warning(&held.usage, steps.streams.values()));
+        }
         steps
     }
 

@@ -11,6 +11,7 @@ use super::declared::{Declared, is_of_bucket};
 use super::steps::{Held, lines, reads_all};
 use crate::bucket::Buckets;
 use crate::bucket::settings::Bucket;
+use crate::failure::with_hint;
 use crate::output::complain;
 use crate::stream::settings::{Given, Reader, collide, own_subjects};
 use crate::stream::table::{Keys, Settings};
@@ -25,6 +26,15 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     });
     if marks.flatten().any(|is_marked| is_marked) {
         at_sites::check_store(home, &usage)?;
+    }
+    let ends_schedules =
+        declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.takes_schedules == Some(false));
+    if ends_schedules && usage.get("refuses_schedules") != Some(&Value::Bool(true)) {
+        let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
+        return Err(with_hint(
+            error,
+            "nothing was changed; remove the key, or ask the operator to upgrade the home to 0.9.0",
+        ));
     }
     let mut held = Held { usage, ..Held::default() };
 

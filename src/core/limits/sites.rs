@@ -71,3 +71,18 @@ pub const MIRROR_PURGES_MAX: usize = 256;
 pub const EXPECTED_STREAMS_MAX: usize = 32;
 /// Maximum number of differences between a tenant's home and its sites in one survey.
 pub const SURVEY_GAPS_MAX: usize = 32;
+/// Factor by which a name's uncollected bytes at a site must exceed those of another writer, before it has to leave room for that one.
+pub const BACKLOG_EXCESS_FACTOR: u64 = 4;
+/// Maximum number of writers that a site tells apart for one tenant. Further ones have no reserve, and share one account.
+pub const BACKLOG_WRITERS_MAX: usize = 16_384;
+/// Maximum number of parts into which a site divides the uncollected messages of one stream. It credits a part when the home has all of it.
+pub const BACKLOG_PARTS_MAX: usize = 16;
+/// Length of the periods in which a site counts what each name writes, in nanoseconds.
+pub const RESERVE_PERIOD_NS: u64 = 6 * 3_600 * 1_000_000_000;
+/// Number of these periods that count for a writer's reserve: the running one, and a whole day before it.
+pub const RESERVE_PERIODS: usize = 5;
+/// Time for which a site waits before it stores the counts of a stream's writers again, in milliseconds for each writer. A thousand
+/// writers then cost about 4 kB/s while their counts grow quickly.
+pub const RESERVE_SAVE_MS_PER_WRITER: u64 = 10;
+/// Number of writers of a stream up to which a site does not wait for that.
+pub const RESERVE_SAVED_AT_ONCE_MAX: usize = 64;

@@ -143,6 +143,9 @@ pub(crate) struct Usage {
     consumers: u64,
     messages: u64,
     bytes: u64,
+    /// All that counts for the quota: `bytes` and `queued_bytes`.
+    used_bytes: Option<u64>,
+    queued_bytes: Option<u64>,
     published: u64,
     delivered: u64,
     acknowledged: u64,

@@ -47,6 +47,7 @@ impl Task {
     /// Lets the home decide, and carries out its actions.
     pub(super) fn act(&mut self, now: Now) {
         self.home.set_full(self.context.streams.store().is_full());
+        self.home.set_disk(self.context.streams.store().measured_disk_use());
         self.home.set_leaving(self.context.streams.store().is_leaving());
         self.context.streams.store().set_shared(self.home.is_shared(now.time));
         self.follow_lag();

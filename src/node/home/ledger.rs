@@ -23,6 +23,7 @@ struct Counts {
     acknowledged: u64,
     dead: u64,
     stale_acknowledgements: u64,
+    rolled: u64,
 }
 
 /// Counts of one tenant that are in the sums.
@@ -49,8 +50,10 @@ impl Ledger {
         follow(&mut sums.acknowledged, &mut highest.acknowledged, now.acknowledged);
         follow(&mut sums.dead, &mut highest.dead, now.dead);
         follow(&mut sums.stale_acknowledgements, &mut highest.stale_acknowledgements, now.stale_acknowledgements);
-        // This count is not stored, so it begins at zero whenever the rows are read.
+        follow(&mut sums.rolled, &mut highest.rolled, now.rolled);
+        // These counts are not stored, so they can begin at zero when the rows are read.
         highest.stale_acknowledgements = now.stale_acknowledgements;
+        highest.rolled = now.rolled;
     }
 
     /// Notes that the rows of a tenant may be replaced.
@@ -60,8 +63,8 @@ impl Ledger {
 
     /// Returns the current usage with the counters of the ledger.
     pub(super) const fn complete(&self, usage: Totals) -> Totals {
-        let Counts { published, delivered, acknowledged, dead, stale_acknowledgements } = self.sums;
-        Totals { published, delivered, acknowledged, dead, stale_acknowledgements, ..usage }
+        let Counts { published, delivered, acknowledged, dead, stale_acknowledgements, rolled } = self.sums;
+        Totals { published, delivered, acknowledged, dead, stale_acknowledgements, rolled, ..usage }
     }
 }
 

@@ -57,7 +57,7 @@ impl Embedded {
     pub(super) fn freeze_if_due(&self, files: &mut Files) {
         let is_full = self.view.lock().memtable.is_full(&self.limits);
         // Only a checkpoint shows which entries of segments are dead.
-        let has_many_values = files.logged.segment_bytes >= 2 * self.limits.segment_bytes;
+        let has_many_values = files.logged.segment_bytes >= 2 * self.fitted_limits().segment_bytes;
         let is_due = is_full || has_many_values || files.log.is_half_full() || files.logged.is_urgent;
         if is_due && matches!(files.checkpoint, Checkpoint::Idle) {
             let id = files.log.turn();

@@ -93,7 +93,7 @@ impl Embedded {
                 && !compactor.passed.contains(&number)
                 && (is_full || !is_open(compactor, files, number))
         };
-        if let Some(segment) = files.ledger.victim(&self.limits, is_full, may_take) {
+        if let Some(segment) = files.ledger.victim(&self.fitted_limits(), is_full, may_take) {
             close(compactor, files, segment);
             compactor.pass = Some(Pass { segment, offset: 0 });
         }
@@ -207,7 +207,7 @@ impl Embedded {
         };
         survivors.append(&mut Vec::from_iter(entries.iter_mut().map(|entry| (entry.space, &mut entry.row))))?;
         let grown = (survivors.number, survivors.end);
-        compactor.survivors = (survivors.end < self.limits.segment_bytes).then_some(survivors);
+        compactor.survivors = (survivors.end < self.fitted_limits().segment_bytes).then_some(survivors);
         Ok(Some(grown))
     }
 }

@@ -75,7 +75,7 @@ impl Embedded {
         appender.append(rows)?;
         if let Some(files) = self.files.lock().as_mut().filter(|files| batch.is_of(files)) {
             files.note_growth(appender.number, appender.end);
-            *place(files) = (appender.end < self.limits.segment_bytes).then_some(appender);
+            *place(files) = (appender.end < self.fitted_limits().segment_bytes).then_some(appender);
         }
         Ok(Some(batch))
     }

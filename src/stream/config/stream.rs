@@ -19,6 +19,7 @@ use super::origin::{Errors, Origin};
 use super::{UNLIMITED, is_default, parse_filters, read_json};
 
 mod at_sites;
+mod schedules;
 
 /// Rule by which a stream deletes messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -358,6 +359,7 @@ impl StreamConfig {
         if !matches!(self.sender_setting(), None | Some("true" | "false")) {
             return Err(ApiError::stream_config(format!("the metadata '{SENDER_KEY}' is \"true\" or \"false\"")));
         }
+        self.check_schedules_setting()?;
         if self.deny_purge && self.allow_rollup_hdrs {
             return refuse("roll-ups require the purge permission");
         }

@@ -1,9 +1,12 @@
 //! Keeps a tenant within its limits of size, age, memory and rate, and reports what it uses.
 
+pub(super) mod backlog;
 pub(super) mod budget;
+pub(super) mod capacity;
 pub(super) mod expiry;
 pub(super) mod ledger;
 pub(super) mod refusals;
 pub(super) mod retention;
+pub(super) mod rolling;
 pub(super) mod survey;
 pub(super) mod usage;

@@ -65,6 +65,8 @@ pub(super) struct Admission {
     stream: StreamId,
     message: Stored,
     payment: Payment,
+    /// Client that has published it here. The store's own work has none.
+    writer: AccountId,
 }
 
 /// Stored message whose payload only the gate can reach.
@@ -102,6 +104,14 @@ pub(super) struct Gate {
 }
 
 impl Admission {
+    const fn new(stream: StreamId, message: Stored, payment: Payment) -> Self {
+        Self { stream, message, payment, writer: AccountId::NOBODY }
+    }
+
+    pub(super) const fn writer(&self) -> AccountId {
+        self.writer
+    }
+
     pub(super) const fn stream(&self) -> StreamId {
         self.stream
     }
@@ -153,6 +163,11 @@ impl Keeper {
     /// Returns the name of the tenant.
     pub(super) fn tenant_name(&self) -> &str {
         self.gate.store.as_ref().map_or("", |store| store.author().name())
+    }
+
+    /// Returns the subjects of the home's streams, as far as this broker remembers them.
+    pub(super) fn subjects_of_home(&self) -> Arc<[RawFilter]> {
+        self.gate.store.as_ref().map(|store| store.subjects_of_home()).unwrap_or_default()
     }
 
     /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is removed.

@@ -39,7 +39,9 @@ fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Pro
 fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
     let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
     let (reason, room, remedy, step) = match refusal.room {
-        Room::Quota => (Reason::QuotaFull, "Its quota", QUOTA_REMEDY, owner.command("stream list", None)),
+        Room::Quota | Room::Backlog => {
+            (Reason::QuotaFull, "Its quota", QUOTA_REMEDY, owner.command("stream list", None))
+        }
         Room::Disk => (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk()),
         Room::Retained => {
             let remedy = "Delete some, or raise retained_percent in the plan. At a site, they also wait for the link.";
@@ -62,6 +64,10 @@ fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'stati
     let stream = refusal.stream.as_deref();
     let (lack, remedy) = match refusal.room {
         Room::Stream => return of_stream(owner, stream),
+        Room::Backlog => (
+            "Far more of their messages wait for the home than of other writers, for whom the site keeps its last room.",
+            "Slow them down, repair the link, or raise the site's stream_bytes in the plan.",
+        ),
         Room::Count => ("A limit of streams or consumers is reached.", "Delete some, or raise the limit."),
         Room::StreamMemory | Room::SessionMemory | Room::Retained => (
             "They need more than their share of the store's memory.",

@@ -105,6 +105,9 @@ fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
     let used = Use { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
     let (level, reason, state, effect) = if storage.is_out_of_room {
         (Level::Critical, Reason::QuotaFull, "is full", "Its streams refuse new messages.")
+    } else if storage.is_rolling {
+        let effect = "Its logs delete their oldest messages before they reach their max_bytes.";
+        (Level::Warning, Reason::QuotaLow, "is reached", effect)
     } else if used.is_nearly_full() {
         (Level::Warning, Reason::QuotaLow, "is nearly full", "Its streams refuse the messages that do not fit.")
     } else {

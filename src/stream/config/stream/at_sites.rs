@@ -1,6 +1,6 @@
 //! The mark of a stream that exists at every site, and the settings that the sites take from the home.
 
-use glocal_core::jetstream::{AT_SITES_KEY, ApiError};
+use glocal_core::jetstream::{AT_SITES_KEY, ApiError, SCHEDULES_KEY};
 use glocal_core::name::SiteName;
 use glocal_core::sender::SENDER_KEY;
 use glocal_core::site::api_prefix;
@@ -63,7 +63,11 @@ impl StreamConfig {
                 "allow_rollup_hdrs": self.allow_rollup_hdrs,
                 "allow_atomic": self.allow_atomic,
                 "allow_batched": self.allow_batched,
-                "metadata": { AT_SITES_KEY: "true", SENDER_KEY: self.stores_sender().then_some("true") },
+                "metadata": {
+                    AT_SITES_KEY: "true",
+                    SENDER_KEY: self.stores_sender().then_some("true"),
+                    SCHEDULES_KEY: self.schedules_setting(),
+                },
             })
         };
         let Value::Object(mut settings) = settings else { return Map::new() };

@@ -11,8 +11,9 @@
 //! | [`Resource::Retained`], [`Resource::Pending`] | the writer | the message is not retained, see `writers` |
 //! | [`Resource::OwedWills`] | the will's client | the will is dropped, see `sessions::debts` |
 //! | [`Resource::Publishes`] | the publisher | only names that hold little go on, see `usage` |
+//! | [`Resource::Backlog`], [`Resource::Reserve`] | the writer at a site | the largest account leaves room for the others, see `backlog` |
 //!
-//! The ledger has no rows. A start derives it from those of sessions, queues and retained messages.
+//! The ledger has no rows. A start derives it from those of sessions, queues, retained messages and streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +48,10 @@ pub(in crate::keeper) enum Resource {
     Publishes,
     /// Estimated memory of the wills that wait for room in the store.
     OwedWills,
+    /// Messages in a site's logs that the home has not collected.
+    Backlog,
+    /// Room that a site keeps for a writer: about what that one has written in the last day.
+    Reserve,
 }
 
 const RESOURCES: usize = Resource::ALL.len();
@@ -90,13 +95,27 @@ impl AccountId {
 }
 
 impl Resource {
-    pub(in crate::keeper) const ALL: [Self; 7] =
-        [Self::Memory, Self::Queued, Self::InFlight, Self::Retained, Self::Pending, Self::Publishes, Self::OwedWills];
+    pub(in crate::keeper) const ALL: [Self; 9] = [
+        Self::Memory,
+        Self::Queued,
+        Self::InFlight,
+        Self::Retained,
+        Self::Pending,
+        Self::Publishes,
+        Self::OwedWills,
+        Self::Backlog,
+        Self::Reserve,
+    ];
 }
 
 impl Account {
     pub(in crate::keeper) fn held(&self, resource: Resource) -> u64 {
         self.held.get(resource as usize).copied().unwrap_or(0)
+    }
+
+    /// Returns true if it holds nothing but room in a site's logs.
+    pub(in crate::keeper) fn only_writes_logs(&self) -> bool {
+        self.held.iter().sum::<u64>() == self.held(Resource::Backlog) + self.held(Resource::Reserve)
     }
 }
 

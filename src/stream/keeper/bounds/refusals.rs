@@ -12,6 +12,7 @@ use glocal_core::outcome::{ClientNames, RefusedClients, Room};
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Resource};
+use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, Operation, StreamId};
 
 /// Recent refusals of one cause.
@@ -150,15 +151,19 @@ impl Keeper {
         refusals.records.iter_mut().map(report).collect()
     }
 
-    /// Returns true if the quota has no room for a usual message. A stream that rolls at its own limit still takes messages then, so
-    /// with such a stream only a refusal tells.
+    /// Returns true if the quota has no room for a usual message. A stream that deletes its oldest messages still takes new ones then,
+    /// and so does the reserve of a site's modest writers. With these, only a refusal tells.
     pub(in crate::keeper) fn is_out_of_room(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
-        self.free_bytes() < usual_bytes && !self.catalog.streams.values().any(|stream| stream.is_over(1, usual_bytes))
+        let takes_more = |stream: &Stream| stream.is_over(1, usual_bytes) || self.rolls(stream);
+        let has_reserve = self.refusals.records.keys().any(|cause| cause.room == Room::Backlog);
+        self.free_bytes() < usual_bytes
+            && !has_reserve
+            && !self.catalog.streams.values().any(|stream| takes_more(stream))
     }
 
     fn free_bytes(&self) -> u64 {
-        self.quota.bytes.saturating_sub(self.catalog.tenant.bytes + self.queued_bytes())
+        self.quota.bytes.saturating_sub(self.used_bytes())
     }
 }
 

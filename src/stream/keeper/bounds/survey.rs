@@ -24,6 +24,8 @@ pub struct Storage {
     pub queued_bytes: u64,
     /// True if the quota has no room for a usual message.
     pub is_out_of_room: bool,
+    /// True if a log has lately deleted messages for the quota, before it has reached its own limit.
+    pub is_rolling: bool,
     /// Number of streams.
     pub streams: u64,
     /// Number of consumers.
@@ -172,6 +174,7 @@ impl Keeper {
             bytes,
             queued_bytes,
             is_out_of_room,
+            is_rolling: self.rolled.is_recent(now.time),
             streams,
             consumers,
             quota: self.quota,

@@ -1,8 +1,8 @@
 //! Enforces the memory limit of a tenant's streams, and reports their usage to the tenant and the operator.
 
 use glocal_core::jetstream::{API_LEVEL, ApiError};
-use glocal_core::mqtt::RETAIN_REQUEST;
 use glocal_core::mqtt::stored::Request;
+use glocal_core::mqtt::{RETAIN_REQUEST, RETAINED_STREAM};
 use glocal_core::outcome::Room;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -49,6 +49,8 @@ pub struct Totals {
     pub stale_acknowledgements: u64,
     /// Number of publishes and acknowledgements that were dropped without an answer. It is not stored.
     pub lost: u64,
+    /// Number of messages that logs have deleted for the quota, before they have reached their own limits. It is not stored.
+    pub rolled: u64,
     /// Estimated memory of configurations, message ids, open messages, open batches and waiting pulls, in bytes.
     pub memory_bytes: u64,
 }
@@ -101,6 +103,7 @@ impl Keeper {
             dead: sum.dead + tenant.dead,
             stale_acknowledgements: sum.stale_acknowledgements + catalog.stale_acknowledgements,
             lost: sum.lost + self.lost.total(),
+            rolled: sum.rolled + self.rolled.messages,
             memory_bytes: sum.memory_bytes + self.memory_bytes(),
         }
     }
@@ -114,7 +117,12 @@ impl Keeper {
         let waiting_bytes = held_bytes + message_bytes + self.flow.len() as u64 * WINDOW_BYTES;
         let listeners_bytes = self.listeners.len() as u64 * PULL_BYTES;
         let reader_bytes = listeners_bytes + self.scan_bytes() + self.session_bytes();
-        self.memory_bytes() + self.finished_bytes() + cached_bytes + waiting_bytes + reader_bytes
+        self.memory_bytes()
+            + self.finished_bytes()
+            + self.backlogs.bytes()
+            + cached_bytes
+            + waiting_bytes
+            + reader_bytes
     }
 
     pub(in crate::keeper) fn finished_bytes(&self) -> u64 {
@@ -188,7 +196,7 @@ impl Keeper {
         let usage = self.add_to(Totals::default());
         let quota = &self.quota;
         let info = json!({
-            "memory": 0, "storage": usage.bytes, "reserved_memory": 0, "reserved_storage": 0,
+            "memory": 0, "storage": self.used_bytes(), "reserved_memory": 0, "reserved_storage": 0,
             "streams": usage.streams, "consumers": usage.consumers,
             "limits": {
                 "max_memory": quota.bytes, "max_storage": quota.bytes, "max_streams": quota.streams,
@@ -203,8 +211,23 @@ impl Keeper {
 
     pub(in crate::keeper) fn usage(&self) -> Value {
         let Quota { bytes, streams, consumers, .. } = self.quota;
-        let limits = json!({ "bytes": bytes, "streams": streams, "consumers": consumers });
-        merged(json!(self.add_to(Totals::default())), json!({ "limits": limits, "at_sites": true, "changes": true }))
+        let retained = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
+        // A tenant without MQTT needs no room for it.
+        let has_retained = retained.is_some() || self.sessions.is_some();
+        let limits = json!({
+            "bytes": bytes, "streams": streams, "consumers": consumers,
+            "queued_bytes": self.sessions.as_ref().map_or(0, |sessions| sessions.queues_bytes_max(self)),
+            "retained_bytes": if has_retained { self.retained_limits().all } else { 0 },
+        });
+        let further = json!({
+            "used_bytes": self.used_bytes(),
+            "queued_bytes": self.queued_bytes(),
+            "retained_bytes": retained.map_or(0, |state| state.bytes),
+            "limits": limits,
+            // Earlier releases lack these features.
+            "at_sites": true, "changes": true, "refuses_schedules": true,
+        });
+        merged(json!(self.add_to(Totals::default())), further)
     }
 
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.

@@ -89,7 +89,7 @@ impl Keeper {
 
     /// Decides a claim by the subjects that this broker remembers of the home.
     fn judge_alone(&mut self, subjects: &[RawFilter]) -> Result<Progress, StepError> {
-        let known = self.gate.store.as_ref().map(|store| store.subjects_of_home()).unwrap_or_default();
+        let known = self.subjects_of_home();
         let known: Vec<_> = known.iter().collect();
         let job = self.job.get_or_insert_default();
         job.claim = Claim::Unanswered;

@@ -12,6 +12,7 @@ use super::joins::is_joined;
 use super::{Admission, Locked, Payment, Stop, check_move, check_write, headers, may_request, name_of, writes};
 use crate::config::{Transform, literal};
 use crate::keeper::bounds::budget::Work;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::headers::without_sender;
 use crate::keeper::reading::search::check_subject;
@@ -86,7 +87,7 @@ impl Keeper {
             Some(writer) => self.with_writer(stream, message, &*writer)?,
             None => message,
         };
-        Ok(Admission { stream, message, payment: Payment::Afterwards(Work::Failure, Some(id)) })
+        Ok(Admission::new(stream, message, Payment::Afterwards(Work::Failure, Some(id))))
     }
 
     /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter that may go back.
@@ -128,7 +129,7 @@ impl Keeper {
         let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
         let message = self.with_writer(stream, message, rights)?;
         let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;
-        Ok(Some(Admission { stream, message, payment }))
+        Ok(Some(Admission::new(stream, message, payment)))
     }
 
     /// Returns true if a stream takes a letter back although no publish to `subject` would bring it there as it is.
@@ -174,7 +175,8 @@ impl Keeper {
         }
         let message = Stored { subject: target.into(), ns: self.clock.ns, headers, payload: schedule.payload };
         let payment = if repeats { Payment::Afterwards(Work::Schedule, None) } else { Payment::Included };
-        Ok(Admission { stream, message, payment })
+        let writer = author.map_or(AccountId::NOBODY, AccountId::of);
+        Ok(Admission { writer, ..Admission::new(stream, message, payment) })
     }
 
     /// Admits a message that a source or mirror has got. Its origin has checked the right to read it.
@@ -199,14 +201,14 @@ impl Keeper {
         };
         let message = Stored { headers, ..message };
         let payment = self.await_turn(Work::Copy, Owner::Source(id), id.stream, message.size())?;
-        Ok(Admission { stream: id.stream, message, payment })
+        Ok(Admission::new(id.stream, message, payment))
     }
 
     /// Admits the marker that takes the place of an expired message.
     pub(in crate::keeper) fn admit_marker(&self, stream: StreamId, expired: &Entry, headers: Bytes) -> Admission {
         let message =
             Stored { subject: Arc::clone(&expired.subject), ns: self.clock.ns, headers, payload: Bytes::new() };
-        Admission { stream, message, payment: Payment::Included }
+        Admission::new(stream, message, Payment::Included)
     }
 
     /// Admits an advisory, if a stream stores its subject. One about a failed delivery names its consumer. A request has paid for any other.
@@ -219,7 +221,7 @@ impl Keeper {
         let stream = self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))?;
         let message = Stored { subject: subject.into(), ns: 0, headers: Bytes::new(), payload: payload.clone() };
         let payment = if failed.is_some() { Payment::Afterwards(Work::Failure, failed) } else { Payment::Included };
-        Some(Admission { stream, message, payment })
+        Some(Admission::new(stream, message, payment))
     }
 
     /// Returns false for a stream of counters. A message that the store moves there would replace a sum.

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use glocal_core::home::{ACK_PREFIX, ACKS_HEADER, EVENT_PREFIX, may_be_stored};
-use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::jetstream::{ApiError, ErrorKind, SCHEDULES_SUFFIX};
 use glocal_core::limits::PUBLISH_ACKS_MAX;
 use glocal_core::mqtt::RETAINED_PREFIX;
 use glocal_core::name::RawFilter;
 
 use super::{Admission, Payment, check_retained, check_write, headers, may_request, sees};
 use crate::config::literal;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::headers::{check_lines, with_sender};
 use crate::keeper::reading::search::check_subject;
@@ -132,9 +133,17 @@ impl Keeper {
                 None => Ok(()),
             },
             // The right to write some subjects is no right to delete the other subjects.
-            Header::Rollup if value == Some("all") => {
-                check_own(rights)?;
-                check_write(rights, &format!("$JS.API.STREAM.PURGE.{}", self.catalog.stream(stream)?.row.config.name))
+            Header::Rollup if value == Some("all") => check_purge(rights, &self.catalog.stream(stream)?.row.config.name),
+            Header::Rollup | Header::Schedule if value.is_some() && self.deletes_history(publish, header)? => {
+                let name = &self.catalog.stream(stream)?.row.config.name;
+                check_purge(rights, name).map_err(|_| {
+                    let reason = format!(
+                        "permission denied: '{}' deletes the earlier messages of its subject, so outside \
+                         '{name}{SCHEDULES_SUFFIX}.>' it needs the right to purge the stream",
+                        header.name()
+                    );
+                    ApiError::new(ErrorKind::NotPermitted, reason)
+                })
             }
             // The message's own subject can have the messages of other names, too.
             Header::Rollup if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
@@ -185,6 +194,14 @@ impl Keeper {
         }
     }
 
+    /// Returns true if a roll-up or a schedule would delete messages that the stream keeps from its writers.
+    fn deletes_history(&self, publish: &Publish<'_>, header: Header) -> Result<bool, ApiError> {
+        let config = &self.catalog.stream(publish.stream)?.row.config;
+        // A stream without schedules refuses them later, by name.
+        let has_effect = header == Header::Rollup || config.takes_schedules();
+        Ok(has_effect && config.guards_history_of(publish.subject()))
+    }
+
     /// Checks the rights for the header `Glocal-Acks`.
     pub(in crate::keeper) fn clear_acknowledgements(
         &mut self,
@@ -231,7 +248,7 @@ impl Keeper {
             message.headers = with_sender(&message.headers, rights)?;
         }
         let message = self.with_writer(stream, message, rights)?;
-        Ok(Admission { stream, message, payment: Payment::ByOperation })
+        Ok(Admission { writer: AccountId::of_sender(rights), ..Admission::new(stream, message, Payment::ByOperation) })
     }
 
     /// Admits a message that a store has republished. It was checked and paid for when it left, see [`Self::release_republished`].
@@ -247,7 +264,7 @@ impl Keeper {
         let subject = self.rename(stream, &message.subject)?.unwrap_or(message.subject);
         let message = Stored { subject, headers: headers::of_republished(&message.headers), ..message };
         let message = self.with_writer(stream, message, sender)?;
-        Ok(Admission { stream, message, payment: Payment::ByOperation })
+        Ok(Admission::new(stream, message, Payment::ByOperation))
     }
 
     /// Admits a message of another server. `target` is that of its schedule.
@@ -264,7 +281,7 @@ impl Keeper {
         check_write(administrator, &message.subject)?;
         target.map_or(Ok(()), |target| check_write(administrator, target))?;
         let message = Stored { headers: headers::of_migrated(&message.headers), ..message };
-        Ok(Admission { stream, message, payment: Payment::ByOperation })
+        Ok(Admission::new(stream, message, Payment::ByOperation))
     }
 
     /// Returns the subject that `subject_transform` gives a message, or `None` if the subject stays.
@@ -286,6 +303,11 @@ impl Keeper {
         }
         Ok(Some(renamed))
     }
+}
+
+fn check_purge(rights: &dyn Rights, stream: &str) -> Result<(), ApiError> {
+    check_own(rights)?;
+    check_write(rights, &format!("$JS.API.STREAM.PURGE.{stream}"))
 }
 
 fn check_own(rights: &dyn Rights) -> Result<(), ApiError> {

@@ -20,7 +20,7 @@ impl Keeper {
             return Err(ApiError::not_permitted());
         }
         let message = Stored { headers: headers::of_client(&message.headers), ..message };
-        Ok(Admission { stream, message, payment: Payment::ByOperation })
+        Ok(Admission::new(stream, message, Payment::ByOperation))
     }
 
     /// Opens a retained message for the session store. It reaches a client only after [`Self::may_receive`].

@@ -8,7 +8,7 @@ use crate::config::Retention;
 use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::gate::Admission;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
-use crate::keeper::state::catalog::Spared;
+use crate::keeper::state::catalog::{Spared, Stream};
 use crate::keeper::{Keeper, Owner, StepError, StreamId};
 use crate::key::Kind;
 use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow};
@@ -85,6 +85,8 @@ impl Keeper {
             self.check_from(stream, seq)?;
         }
         self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);
+        self.note_growth(stream, bytes)?;
+        self.charge_backlog(stream, admission.writer(), seq, bytes);
         self.charge_writer(stream, message);
         self.note_appended(message);
         Ok(seq)
@@ -141,7 +143,8 @@ impl Keeper {
         let tenant = &mut self.catalog.tenant;
         tenant.messages = self.cache.lowered(tenant.messages, 1);
         tenant.bytes = self.cache.lowered(tenant.bytes, entry.bytes);
-        let spared = &mut self.catalog.stream_mut(stream)?.spared;
+        let Stream { spared, debt, .. } = self.catalog.stream_mut(stream)?;
+        debt.pay(entry.bytes);
         if seq < spared.end {
             spared.messages -= 1;
             spared.bytes -= entry.bytes;

@@ -76,6 +76,7 @@ impl Keeper {
         // Only the store itself writes to the streams of advisories.
         let is_publish = !operation.subject.starts_with(STREAMS_PREFIX);
         let Some(stream) = self.stream_for(&operation.subject).filter(|_| is_publish) else {
+            self.check_not_moved(&operation.subject)?;
             if operation.is_of_device() {
                 self.answer(operation, Bytes::new());
             }
@@ -211,7 +212,10 @@ impl Keeper {
         self.check_writer(stream, message)?;
         let room = self.room_of_jobs(results, stream, message, ahead)?;
         let shape = prepared.blind_shape.clone().unwrap_or_else(|| Shape::of(message));
-        match self.check_shape(stream, &shape, Allowance { is_rollup: prepared.rollup.is_some(), ..room }) {
+        let credit_bytes = self.check_reserve(stream, prepared.admission.writer(), ahead.bytes + shape.bytes)?;
+        let credit_bytes = credit_bytes.saturating_add(room.credit_bytes);
+        match self.check_shape(stream, &shape, Allowance { credit_bytes, is_rollup: prepared.rollup.is_some(), ..room })
+        {
             Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
                 Err(self.quota_refusal(rights, stream).into())
             }

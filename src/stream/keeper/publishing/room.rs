@@ -147,7 +147,8 @@ impl Keeper {
         message: &Shape,
         allowance: Allowance,
     ) -> Result<(), StepError> {
-        let config = &self.catalog.stream(stream_id)?.row.config;
+        let stream = self.catalog.stream(stream_id)?;
+        let config = &stream.row.config;
         let content = message.content_bytes;
         if config.sealed {
             return Err(ApiError::sealed().into());
@@ -163,10 +164,11 @@ impl Keeper {
             return Err(ApiError::bytes_full().into());
         }
 
-        let used_bytes = self.catalog.tenant.bytes + self.queued_bytes() + allowance.ahead.bytes;
+        let used_bytes = self.used_bytes() + allowance.ahead.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
         // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
         if used_bytes + message.bytes > quota_bytes
+            && !self.rolls(stream)
             && (used_bytes > quota_bytes || !self.displaces(stream_id, message)?)
         {
             return Err(ApiError::resource_limits().into());

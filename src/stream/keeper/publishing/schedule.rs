@@ -48,7 +48,7 @@ impl Keeper {
             return Ok(0);
         }
         let config = &self.catalog.stream(stream)?.row.config;
-        if !config.allow_msg_schedules {
+        if !config.takes_schedules() {
             return Err(ApiError::no_schedules().into());
         }
         // The index has one time for each message.
@@ -179,11 +179,13 @@ impl Keeper {
         let author = self.author_of(key)?;
         let copy = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
         // The last copy of a schedule replaces the schedule itself, so it needs no room.
-        let allowance = match next_ns {
-            None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
-            Some(_) => Allowance::default(),
+        let fitting = |copy: Admission| {
+            let allowance = match next_ns {
+                None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
+                Some(_) => Allowance::credit(self.check_reserve(stream, copy.writer(), copy.message().size())?),
+            };
+            self.check_room(stream, copy.message(), allowance).map(|()| copy)
         };
-        let fitting = |copy: Admission| self.check_room(stream, copy.message(), allowance).map(|()| copy);
         let due_ns = match (copy.map_err(StepError::from).and_then(fitting), next_ns) {
             (Ok(copy), None) => {
                 // The step must not miss the block of the copy after the removal.
@@ -211,7 +213,7 @@ impl Keeper {
     }
 
     /// Returns the publisher of a schedule, if its row has one.
-    fn author_of(&self, key: Key) -> Result<Option<String>, StepError> {
+    pub(super) fn author_of(&self, key: Key) -> Result<Option<String>, StepError> {
         let name = self.cache.value(key, key.next())?.and_then(|value| value.strip_prefix(&[PUBLISHES]));
         Ok(name.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()))
     }

@@ -12,6 +12,7 @@ use crate::config::read_json;
 use crate::keeper::reading::search::{Search, optional_filter};
 use crate::keeper::requests::answers::merged;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::key::Kind;
 use crate::rows::Entry;
 
 #[derive(Debug, Default, Deserialize)]
@@ -34,7 +35,7 @@ impl Keeper {
         let stream = self.scope(name)?.stream;
         let filters = optional_filter(&request.filter)?;
         self.check_search(stream, &filters, &*operation.rights)?;
-        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+        if !self.catalog.stream(stream)?.row.config.allow_msg_schedules || self.state(stream)?.schedule_ns == 0 {
             return Ok(Progress::Done(json!({ "schedules": [] })));
         }
         let job = self.job();
@@ -83,6 +84,7 @@ impl Keeper {
         if !self.is_schedule(stream, &entry)? {
             return Ok(None);
         }
+        let author = self.author_of(stream.key(Kind::Schedule, entry.due_ns, seq))?;
         let message = self.message(stream, seq, 1)?;
         let message = self.release_to_request(message, rights)?;
         let directives = Directives::parse(&message.headers);
@@ -93,6 +95,7 @@ impl Keeper {
             "target": directives.text(Header::ScheduleTarget),
             "created": text_of(message.ns),
             "next": text_of(entry.due_ns),
+            "author": author,
         })))
     }
 }

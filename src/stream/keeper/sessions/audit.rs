@@ -25,6 +25,7 @@ impl Keeper {
         let mut recounted = Ledger::default();
         self.ids.charge_all(&mut recounted);
         self.atomic_batches.charge_all(&mut recounted);
+        self.backlogs.charge_all(&mut recounted);
         self.recount_writers(rows, &mut recounted);
         if let Some(sessions) = &self.sessions {
             sessions.audit_rows(rows, findings);

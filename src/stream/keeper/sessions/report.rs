@@ -110,7 +110,7 @@ impl Keeper {
             bytes: self.ledger.total(Resource::Queued),
             bytes_max: sessions.queues_bytes_max(self),
             holders: sessions.report_holders(self, limit),
-            holder_count: self.ledger.accounts().filter(|(id, _)| *id != AccountId::NOBODY).count(),
+            holder_count: self.ledger.accounts().filter(is_holder).count(),
             memory_bytes: self.ledger.total(Resource::Memory),
             memory_bytes_max: self.memory_bytes_max,
             retained_bytes: self.ledger.total(Resource::Retained),
@@ -161,7 +161,7 @@ impl Sessions {
                 .map(|(resource, limit)| u128::from(account.held(resource)) * 1_000_000_000 / u128::from(limit.max(1)));
             parts.into_iter().max().unwrap_or(0)
         };
-        let named = keeper.ledger.accounts().filter(|(id, _)| *id != AccountId::NOBODY);
+        let named = keeper.ledger.accounts().filter(is_holder);
         let mut ranked: Vec<_> = named.map(|(id, account)| ((Reverse(part_of(account)), id), account)).collect();
         if ranked.len() > limit {
             ranked.select_nth_unstable_by_key(limit, |(rank, _)| *rank);
@@ -227,4 +227,8 @@ impl Sessions {
             lost,
         }
     }
+}
+
+fn is_holder((id, account): &(AccountId, &Account)) -> bool {
+    *id != AccountId::NOBODY && !account.only_writes_logs()
 }

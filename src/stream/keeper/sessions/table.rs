@@ -201,7 +201,9 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
         return Ok(Progress::Done(Outcome::Changed));
     }
     keeper.check_retained_bytes(stream, &new)?;
-    keeper.check_shape(stream, &Shape::of(&new), Allowance::default())?;
+    let credit_bytes =
+        keeper.check_reserve(stream, write.agent.map_or(AccountId::NOBODY, AccountId::of), new.size())?;
+    keeper.check_shape(stream, &Shape::of(&new), Allowance::credit(credit_bytes))?;
     let admission = Keeper::admit_retained(stream, new)?;
     keeper.append_expiring(&admission, Entry::default(), ttl)?;
     write.agent.into_iter().for_each(|agent| keeper.ledger.introduce(agent));

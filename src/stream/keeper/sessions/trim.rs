@@ -59,7 +59,7 @@ impl Trimming {
 
 impl Sessions {
     /// Returns the limit of all queues together, in bytes.
-    pub(super) fn queues_bytes_max(&self, keeper: &Keeper) -> u64 {
+    pub(in crate::keeper) fn queues_bytes_max(&self, keeper: &Keeper) -> u64 {
         percent_of(keeper.quota.bytes, self.terms.queues_percent)
     }
 

@@ -11,6 +11,7 @@ use siphasher::sip128::SipHasher13;
 
 use super::audit::Findings;
 use crate::config::{ConsumerConfig, Discard, Mappings, Transform, limit};
+use crate::keeper::bounds::rolling::Debt;
 use crate::keeper::consuming::consumer::{Consumer, Counted};
 use crate::keeper::consuming::routes::Routes;
 use crate::keeper::copies::aging::Aging;
@@ -36,6 +37,7 @@ pub(in crate::keeper) struct Stream {
     pub(in crate::keeper) state: StateRow,
     pub(in crate::keeper) spared: Spared,
     pub(in crate::keeper) aging: Aging,
+    pub(in crate::keeper) debt: Debt,
     /// True if the stream was read from the store, and has stored nothing since.
     pub(in crate::keeper) is_loaded: bool,
     /// Parsed settings, if the stream has any. [`Catalog::insert_stream`] sets them.
@@ -73,6 +75,7 @@ impl Stream {
             state,
             spared: Spared::default(),
             aging: Aging::default(),
+            debt: Debt::default(),
             is_loaded: false,
             mappings: None,
             republish_from: 0,

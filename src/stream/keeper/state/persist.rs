@@ -208,6 +208,7 @@ impl Keeper {
 
     fn open(&mut self) {
         self.ids.charge_all(&mut self.ledger);
+        self.open_backlogs();
         // Delivery numbers never repeat, even if the rows come from a backup.
         self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
         for consumer in self.catalog.consumers.values_mut() {
@@ -333,6 +334,7 @@ impl Keeper {
         self.requests = old.requests;
         self.output.damaged = old.output.damaged;
         self.refusals = old.refusals;
+        self.rolled = old.rolled;
         self.lost = old.lost;
         // The failed commit may have had their messages.
         self.lost.unavailable += old.outbox.messages();

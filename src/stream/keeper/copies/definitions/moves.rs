@@ -7,11 +7,12 @@
 //! *yields*: it gets a definition with only the subjects that it has had all the time. After that, the whole definitions fit in any order.
 //! All of them leave together, so that they are neighbours in the site's queue. Later releases ignore a definition that yields.
 
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{CONFIG_FILTERS_MAX, MOVING_STREAMS_MAX};
 use glocal_core::name::{RawFilter, SiteName};
+use glocal_core::site::is_of_bucket;
 
-use crate::config::StreamConfig;
+use crate::config::{StreamConfig, literal};
 use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
 use crate::keeper::{Answer, Keeper, Operation, Progress, StepError, StreamId, Target, done};
 use crate::key::Kind;
@@ -109,6 +110,20 @@ impl Keeper {
         let rights = self.author_rights(name, &definition.author, operation).ok()?;
         let kind = if wanted.exists { ChangeKind::Update } else { ChangeKind::Creation };
         Some(Change { stream: name.to_owned(), kind, operation: wanted.request(rights, operation) })
+    }
+
+    /// At a site: refuses a publish whose subject has left for a stream of the home while the message was on its way here. Otherwise
+    /// an MQTT client would get an acknowledgement for a message that no store has.
+    pub(in crate::keeper) fn check_not_moved(&mut self, subject: &str) -> Result<(), ApiError> {
+        let Some(name) = literal(subject).filter(|_| self.site().is_some() && !is_of_bucket(subject)) else {
+            return Ok(());
+        };
+        let of_home = self.subjects_of_home();
+        self.cache.visit(of_home.len());
+        if of_home.iter().any(|filter| filter.matches(name)) {
+            return Err(ApiError::new(ErrorKind::Unavailable, "the subject has just moved to the home: send it again"));
+        }
+        Ok(())
     }
 
     /// At a site: stores the time of a definition that a stream has got.

@@ -1,5 +1,5 @@
-//! Keeps a site from filling up. Above half of its quota, or on a full disk, it deletes the oldest messages of its marked logs that the home
-//! has confirmed. The other half is for a cut.
+//! Keeps a site from filling up. Above half of its quota or of its disk, it deletes the oldest messages of its marked logs that the home has
+//! confirmed. The other half is for a cut.
 
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -22,7 +22,7 @@ impl Keeper {
     }
 
     fn is_short_of_room(&self) -> bool {
-        self.is_full || self.catalog.tenant.bytes + self.queued_bytes() > self.quota.bytes / 2
+        self.is_full || self.used_bytes() > self.capacity_bytes() / 2
     }
 
     /// Deletes the oldest message that the home has.
@@ -51,7 +51,7 @@ impl Keeper {
     }
 
     /// Returns the consumer with which the home's stream of the same name collects all messages of a stream.
-    pub(super) fn collector_of(&self, id: StreamId) -> Option<&Consumer> {
+    pub(in crate::keeper) fn collector_of(&self, id: StreamId) -> Option<&Consumer> {
         let name = &self.catalog.stream(id).ok()?.row.config.name;
         self.catalog.consumers_of(id).filter(|consumer| consumer.filters.is_empty()).find(|consumer| {
             let copy = consumer.row.copy.as_ref();

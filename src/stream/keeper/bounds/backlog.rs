@@ -1,0 +1,314 @@
+//! Gives owners to a site's *backlog*: the messages in its marked logs that the home has not collected. So one device that floods in a cut
+//! does not stop its neighbours.
+//!
+//! Each writer has a *reserve*: what it has written in the last day. A name is *greedy* if its backlog is above the average of all writers.
+//! It is then refused before the site is full, so that the reserves of those with a far smaller backlog stay free. They take a quarter of the
+//! site at most. Equal writers, or one alone, leave no reserve.
+//!
+//! Stored messages do not name their writers. So each log divides its backlog into a few *parts*, each with the bytes of each writer, and
+//! credits a part when the home has all of it. The row of the log has the counts for the next start, and is written when they have grown by
+//! an eighth. A reserve has that eighth in addition.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{
+    BACKLOG_EXCESS_FACTOR, BACKLOG_PARTS_MAX, BACKLOG_WRITERS_MAX, RESERVE_PERIOD_NS, RESERVE_PERIODS,
+    RESERVE_SAVE_MS_PER_WRITER, RESERVE_SAVED_AT_ONCE_MAX,
+};
+use glocal_core::outcome::Room;
+use glocal_core::time::Time;
+
+use super::ledger::{AccountId, Ledger, Resource};
+use crate::config::{Discard, limit};
+use crate::keeper::{Keeper, StreamId};
+use crate::key::Kind;
+use crate::rows::Written;
+
+/// Estimated memory of one writer of one log, with its account and its entries in the parts, in bytes.
+const WRITER_BYTES: u64 = 640;
+/// The row is also written whenever a log has grown by the site's capacity divided by this number.
+const SAVES_PER_CAPACITY: u64 = 64;
+
+/// Backlogs of a site's marked logs.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Backlogs {
+    logs: BTreeMap<StreamId, Log>,
+}
+
+#[derive(Debug, Default)]
+struct Log {
+    writers: BTreeMap<AccountId, Writer>,
+    /// The oldest part comes first.
+    parts: VecDeque<Part>,
+    /// Number of the running period since 1970.
+    period: u64,
+    /// Bytes that the log has got since its row was written.
+    unsaved_bytes: u64,
+    /// True if the row should be written, at [`Self::next_save`] or later.
+    is_outdated: bool,
+    next_save: Time,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Writer {
+    /// Bytes in each period, the running one first.
+    periods: [u64; RESERVE_PERIODS],
+    /// Part of these that the row lacks.
+    unsaved_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Part {
+    last_seq: u64,
+    bytes: u64,
+    writers: BTreeMap<AccountId, u64>,
+}
+
+impl Writer {
+    fn day_bytes(&self) -> u64 {
+        self.periods.iter().sum()
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        self.day_bytes() + self.day_bytes() / 7
+    }
+}
+
+impl Backlogs {
+    /// Returns the estimated memory in bytes.
+    pub(in crate::keeper) fn bytes(&self) -> u64 {
+        self.writer_count() as u64 * WRITER_BYTES
+    }
+
+    fn writer_count(&self) -> usize {
+        self.logs.values().map(|log| log.writers.len()).sum()
+    }
+
+    /// Charges everything to a ledger that has none of it.
+    pub(in crate::keeper) fn charge_all(&self, ledger: &mut Ledger) {
+        for (account, resource, bytes) in self.logs.values().flat_map(Log::charges) {
+            ledger.charge(account, resource, bytes);
+        }
+    }
+}
+
+impl Log {
+    /// Returns the log with the counts of its row. No count of an imported row exceeds `bytes_max`, so no sum overflows.
+    fn load(row: &Written, bytes_max: u64) -> Self {
+        let mut log = Self { period: row.period, ..Self::default() };
+        let mut part = Part { last_seq: row.seq, ..Part::default() };
+        for &(account, backlog_bytes, periods) in row.writers.iter().take(BACKLOG_WRITERS_MAX) {
+            let periods = periods.map(|bytes| bytes.min(bytes_max));
+            log.writers.insert(AccountId(account), Writer { periods, unsaved_bytes: 0 });
+            part.writers.insert(AccountId(account), backlog_bytes.min(bytes_max));
+        }
+        part.bytes = part.writers.values().sum();
+        log.parts.push_back(part);
+        log
+    }
+
+    fn charges(&self) -> impl Iterator<Item = (AccountId, Resource, u64)> {
+        let reserves = self.writers.iter().map(|(id, writer)| (*id, Resource::Reserve, writer.reserve_bytes()));
+        let backlogs = self.parts.iter().flat_map(|part| &part.writers);
+        reserves.chain(backlogs.map(|(id, bytes)| (*id, Resource::Backlog, *bytes)))
+    }
+
+    fn backlog_of(&self, account: AccountId) -> u64 {
+        self.parts.iter().filter_map(|part| part.writers.get(&account)).sum()
+    }
+
+    /// Credits the parts that end at a sequence or before it.
+    fn collect(&mut self, seq: u64, ledger: &mut Ledger) {
+        while let Some(part) = self.parts.pop_front_if(|part| part.last_seq <= seq) {
+            for (account, bytes) in part.writers {
+                ledger.credit(account, Resource::Backlog, bytes);
+            }
+        }
+    }
+
+    /// Begins a later period, and forgets the writers that have neither a reserve nor a backlog then.
+    fn age(&mut self, period: u64, ledger: &mut Ledger) {
+        let passed = usize::try_from(period.saturating_sub(self.period)).unwrap_or(usize::MAX).min(RESERVE_PERIODS);
+        // After a clock was ahead, the periods go on from the corrected one.
+        self.period = period;
+        if passed == 0 {
+            return;
+        }
+        let Self { writers, parts, .. } = self;
+        writers.retain(|account, writer| {
+            let old_bytes = writer.reserve_bytes();
+            writer.periods.rotate_right(passed);
+            writer.periods.iter_mut().take(passed).for_each(|bytes| *bytes = 0);
+            ledger.transfer(Resource::Reserve, (*account, old_bytes), (*account, writer.reserve_bytes()));
+            writer.day_bytes() > 0 || parts.iter().any(|part| part.writers.contains_key(account))
+        });
+    }
+
+    fn add(&mut self, account: AccountId, seq: u64, bytes: u64, capacity_bytes: u64, ledger: &mut Ledger) {
+        // A part that grows is never wholly collected, so the oldest one must stop growing.
+        let is_large = self.parts.back().is_some_and(|part| part.bytes >= capacity_bytes / BACKLOG_PARTS_MAX as u64);
+        if self.parts.len() < 2 || (is_large && self.parts.len() < BACKLOG_PARTS_MAX) {
+            self.parts.push_back(Part::default());
+        }
+        if let Some(part) = self.parts.back_mut() {
+            part.last_seq = seq;
+            part.bytes += bytes;
+            *part.writers.entry(account).or_default() += bytes;
+            ledger.charge(account, Resource::Backlog, bytes);
+        }
+
+        let writer = self.writers.entry(account).or_default();
+        let old_bytes = writer.reserve_bytes();
+        let [running, ..] = &mut writer.periods;
+        *running += bytes;
+        writer.unsaved_bytes += bytes;
+        ledger.charge(account, Resource::Reserve, writer.reserve_bytes() - old_bytes);
+
+        self.unsaved_bytes += bytes;
+        self.is_outdated |= writer.unsaved_bytes > writer.day_bytes() / 8;
+        self.is_outdated |= self.unsaved_bytes > capacity_bytes / SAVES_PER_CAPACITY;
+    }
+
+    /// Returns the counts for the row, if it is time to write them.
+    fn save(&mut self, seq: u64, now: Time) -> Option<Written> {
+        if !self.is_outdated || now < self.next_save {
+            return None;
+        }
+        self.is_outdated = false;
+        self.unsaved_bytes = 0;
+        self.writers.values_mut().for_each(|writer| writer.unsaved_bytes = 0);
+        if self.writers.len() > RESERVE_SAVED_AT_ONCE_MAX {
+            self.next_save = now.plus_millis(self.writers.len() as u64 * RESERVE_SAVE_MS_PER_WRITER);
+        }
+        let writers = self.writers.iter().map(|(id, writer)| (id.0, self.backlog_of(*id), writer.periods));
+        Some(Written { seq, period: self.period, writers: writers.collect() })
+    }
+}
+
+impl Keeper {
+    /// Reads the counts of the marked logs from their rows.
+    pub(in crate::keeper) fn open_backlogs(&mut self) {
+        /// Far more than a site holds, and small enough for sums of all writers.
+        const COUNT_BYTES_MAX: u64 = 1 << 40;
+        let mut room = BACKLOG_WRITERS_MAX;
+        for (id, stream) in self.catalog.streams.iter().filter(|(id, _)| self.catalog.marked.contains(id)) {
+            let Some(row) = stream.row.written.as_ref().filter(|_| room > 0) else { continue };
+            let log = Log::load(row, COUNT_BYTES_MAX);
+            room = room.saturating_sub(log.writers.len());
+            self.backlogs.logs.insert(*id, log);
+        }
+        self.backlogs.charge_all(&mut self.ledger);
+    }
+
+    /// Charges a message that was appended, if it waits for the home.
+    #[inline]
+    pub(in crate::keeper) fn charge_backlog(&mut self, id: StreamId, writer: AccountId, seq: u64, bytes: u64) {
+        if writer != AccountId::NOBODY && self.site().is_some() && self.catalog.marked.contains(&id) {
+            self.charge_marked(id, writer, seq, bytes);
+        }
+    }
+
+    fn charge_marked(&mut self, id: StreamId, writer: AccountId, seq: u64, bytes: u64) {
+        self.update_backlog(id);
+        let is_known = self.backlogs.logs.get(&id).is_some_and(|log| log.writers.contains_key(&writer));
+        if !is_known {
+            self.update_backlogs();
+        }
+        let has_room = is_known || self.backlogs.writer_count() < BACKLOG_WRITERS_MAX;
+        let account = if has_room { writer } else { AccountId::NOBODY };
+        let capacity_bytes = self.capacity_bytes();
+        let period = self.clock.ns / RESERVE_PERIOD_NS;
+        let log = self.backlogs.logs.entry(id).or_insert_with(|| Log { period, ..Log::default() });
+        log.add(account, seq, bytes, capacity_bytes, &mut self.ledger);
+
+        let Some((written, stream)) = log.save(seq, self.now).zip(self.catalog.streams.get_mut(&id)) else { return };
+        stream.row.written = Some(Box::new(written));
+        self.cache.touch(id.key(Kind::Stream, 0, 0));
+    }
+
+    fn update_backlogs(&mut self) {
+        for id in Vec::from_iter(self.backlogs.logs.keys().copied()) {
+            self.update_backlog(id);
+        }
+    }
+
+    /// Credits what the home has collected from a log, what was deleted, and what is older than a day.
+    fn update_backlog(&mut self, id: StreamId) {
+        self.cache.visit(4);
+        let Some(stream) = self.catalog.streams.get(&id).filter(|_| self.catalog.marked.contains(&id)) else {
+            let ended = self.backlogs.logs.remove(&id);
+            for (account, resource, bytes) in ended.iter().flat_map(Log::charges) {
+                self.ledger.credit(account, resource, bytes);
+            }
+            return;
+        };
+        let confirmed = self.collector_of(id).map_or(0, |collector| collector.position.looked);
+        let gone = confirmed.max(stream.state.first.saturating_sub(1));
+        let Some(log) = self.backlogs.logs.get_mut(&id) else { return };
+        log.collect(gone, &mut self.ledger);
+        log.age(self.clock.ns / RESERVE_PERIOD_NS, &mut self.ledger);
+    }
+
+    /// Refuses a message for any stream of a site if it would take the reserve of other writers.
+    ///
+    /// Otherwise returns the bytes by which it may exceed the quota. The queues of MQTT sessions grow regardless of the quota, also by the
+    /// refused messages of a greedy name. So they do not count against those whose reserve they would take.
+    #[inline]
+    pub(in crate::keeper) fn check_reserve(
+        &mut self,
+        id: StreamId,
+        writer: AccountId,
+        bytes: u64,
+    ) -> Result<u64, ApiError> {
+        if self.backlogs.logs.is_empty() { Ok(0) } else { self.check_backlog(id, writer, bytes) }
+    }
+
+    fn check_backlog(&mut self, id: StreamId, writer: AccountId, bytes: u64) -> Result<u64, ApiError> {
+        let (free_bytes, reserve_bytes_max) = self.last_quarter(id)?;
+        if free_bytes >= reserve_bytes_max.saturating_add(bytes) {
+            return Ok(0);
+        }
+        self.update_backlogs();
+        self.cache.visit(self.ledger.accounts().len());
+        let own_bytes = if writer == AccountId::NOBODY { 0 } else { self.ledger.held(writer, Resource::Backlog) };
+        let (mut writers, mut largest_bytes, mut reserve_bytes) = (0, 0, 0);
+        for (other, account) in self.ledger.accounts() {
+            let (backlog, reserve) = (account.held(Resource::Backlog), account.held(Resource::Reserve));
+            writers += u64::from(backlog + reserve > 0);
+            largest_bytes = largest_bytes.max(backlog);
+            if other != AccountId::NOBODY && far_exceeds(own_bytes, backlog) {
+                reserve_bytes += reserve;
+            }
+        }
+
+        // Near the end of a disk, its estimate is too coarse to keep a small reserve from a flood.
+        let is_by_disk = self.capacity_bytes() < self.quota.bytes && own_bytes > reserve_bytes_max;
+        let kept_bytes = if is_by_disk { reserve_bytes_max } else { reserve_bytes.min(reserve_bytes_max) };
+        let is_greedy = own_bytes > self.ledger.total(Resource::Backlog) / writers.max(1);
+        if is_greedy && reserve_bytes > 0 && free_bytes < kept_bytes + bytes {
+            self.refuse_account(writer, Room::Backlog, false);
+            let description = format!(
+                "{own_bytes} bytes of this client wait for the home, and the rest of the site is kept for its other writers: \
+                 try again when the home has collected them"
+            );
+            return Err(ApiError { description, ..ApiError::resource_limits() });
+        }
+        Ok(if far_exceeds(largest_bytes, own_bytes) { self.queued_bytes() } else { 0 })
+    }
+
+    /// Returns the free bytes and a quarter of the tightest limit of a stream: the site's capacity, or the `max_bytes` of a marked log.
+    fn last_quarter(&self, id: StreamId) -> Result<(u64, u64), ApiError> {
+        let capacity_bytes = self.capacity_bytes();
+        let of_site = (capacity_bytes.saturating_sub(self.used_bytes()), capacity_bytes / 4);
+        let stream = self.catalog.stream(id)?;
+        let refuses = stream.row.config.discard == Discard::New && self.catalog.marked.contains(&id);
+        let max_bytes = limit(stream.row.config.max_bytes).filter(|_| refuses);
+        let of_stream = max_bytes.map(|max_bytes| (max_bytes.saturating_sub(stream.limited_bytes()), max_bytes / 4));
+        Ok(of_stream.map_or(of_site, |of_stream| of_stream.min(of_site)))
+    }
+}
+
+const fn far_exceeds(bytes: u64, other_bytes: u64) -> bool {
+    bytes / BACKLOG_EXCESS_FACTOR > other_bytes
+}
