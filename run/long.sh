@@ -49,7 +49,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
              bounds (run/bench/sites.sh). Sites open, close and are replaced under traffic (run/tests/routine_test.sh), and a new stream
              reaches 100 of them in time (run/bench/definitions.sh). The first screen of the status and of the page names each of 100 sites
-             that is cut off or full (run/tests/status_test.sh; 30 min in all, needs root)
+             that is cut off or full (run/tests/status_test.sh). A site on a small disk refuses nothing (run/tests/room_test.sh; 30 min in
+             all, needs root)
   forward    'glocal forward' loses, repeats and reorders nothing in five rounds of cuts and kills, and keeps its other promises
              (run/tests/forward_test.sh). Its rate, delay and memory keep their bounds (run/bench/forward.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
@@ -288,6 +289,7 @@ part_sites() {
     run/tests/routine_test.sh || failed=1
     run/bench/definitions.sh || failed=1
     run/tests/status_test.sh || failed=1
+    run/tests/room_test.sh || failed=1
     return "$failed"
 }
 

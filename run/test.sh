@@ -182,7 +182,7 @@ declare -A OPTIONS=(
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub,revocations' [forward_test]=--short
     [mqtt_model_test]=--short [routine_test]=--short [mqtt_proxy_test]=--short [device_keys_test]=--short [usage_test]=--short
-    [years_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+    [years_test]=--short [room_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
@@ -202,7 +202,7 @@ declare -A NEEDS=(
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
     [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python [years_test]='python ip own_namespaces'
-    [tenant_file_test]='jq ip namespaces'
+    [tenant_file_test]='jq ip namespaces' [room_test]='jq own_namespaces'
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
@@ -217,6 +217,7 @@ SECOND_SUITES=(
     cell_commands_test lone_cell_test                     # beside cell_test
     one_way_loss_test                                     # beside federation_failover_test
     tenant_file_test                                      # beside the module 'tenant_file'
+    room_test                                             # beside years_test
     released_names_test                                   # beside the module 'samples'
     {late_answers,migrate,on_call,page,status}_test       # beside the tests of their crates
     # Beside the commands in their guides:

@@ -25,7 +25,7 @@ END
 }
 
 SHORT_STORY=ask_nobody,change_file,cut:west,jump,order:west,repair,fill_quota:north,repair,remove_store:south
-SHORT_STORY+=,allow_long_cuts,jump,renew_devices,revoke_device
+SHORT_STORY+=,flood,allow_long_cuts,jump,renew_devices,revoke_device
 SEEDS=$TEST_SEED..$TEST_SEED
 # A seed mostly waits.
 JOBS=$((5 * $(nproc)))

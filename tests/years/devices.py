@@ -34,8 +34,7 @@ def validity_of(path):
     ]
 
 
-async def dial(key, host, **options):
-    """Returns a connection that the broker has accepted. Raises OSError or a Violation with the reason."""
+def tls_of(key):
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.load_cert_chain(f"{key.folder}/agent.pem", f"{key.folder}/agent.key")
     if key.revoked_by:
@@ -44,8 +43,13 @@ async def dial(key, host, **options):
     else:
         tls.load_verify_locations(f"{key.folder}/root.pem")
         tls.verify_flags |= NO_CHECK_TIME
-    connection = Device(5, *await asyncio.open_connection(address_of(host), MQTT_PORT, ssl=tls))
-    await connection.connect(key.name, **options)
+    return tls
+
+
+async def dial(key, host, client_id=None, **options):
+    """Returns a connection that the broker has accepted. Raises OSError or a Violation with the reason."""
+    connection = Device(5, *await asyncio.open_connection(address_of(host), MQTT_PORT, ssl=tls_of(key)))
+    await connection.connect(client_id or key.name, **options)
     if connection.connack.codes[0] >= FIRST_REFUSAL:
         connection.abort()
         raise ConnectionError(f"CONNACK {connection.connack.codes[0]:#x} {connection.connack.properties}")

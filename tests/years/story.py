@@ -2,7 +2,17 @@
 
 from support.verdicts import require
 
-from years.actions import ACTIONS, clients, faults, files, lifetimes, orders, recovery, sites  # noqa: F401 (they register their actions)
+from years.actions import (  # noqa: F401 (they register their actions)
+    ACTIONS,
+    clients,
+    faults,
+    files,
+    greed,
+    lifetimes,
+    orders,
+    recovery,
+    sites,
+)
 from years.machines import HUB
 
 

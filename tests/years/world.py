@@ -60,9 +60,12 @@ class World:
         self.script.add(f"printf %s {shlex.quote(text)} >{path}")
 
     async def execute(self, line):
-        command = asyncio.create_task(execute(line))
-        await self.wait_for([command], f"'{line}'")
-        return command.result()
+        return await self.result_of(execute(line), f"'{line}'")
+
+    async def result_of(self, coroutine, what):
+        task = asyncio.ensure_future(coroutine)
+        await self.wait_for([task], what)
+        return task.result()
 
     async def wait_for(self, tasks, what):
         """Lets the time pass in growing skips, because most waits are for short timers."""
@@ -192,7 +195,8 @@ class World:
         books.count(HUB, tenant, fetched_messages=len(lines))
         books.count(HUB, tenant, False, fetched_messages=int(result.code != 0))
         for line in lines:
-            sequence, _, payload = line.split()
+            sequence, _, *words = line.split()
+            payload = words[-1] if words else ""
             reading = Reading(tenant, payload.partition("/")[0], payload)
             mail.next_sequence[tenant] = int(sequence) + 1
             mail.arrive(reading)

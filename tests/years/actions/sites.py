@@ -10,6 +10,7 @@ from years.machines import HUB, address_of, directory_of
 from years.world import CONTEXT_OF
 
 FIRST_DATE = "2030-01-15"
+PORTS = "--mqtt-port 8883 --http-port 8443"
 ROOT_KEY = "--root-key safe/root.key"
 
 
@@ -19,7 +20,7 @@ async def found_fabric(world):
     world.script.add(f"clock start {FIRST_DATE}")
     await world.clock.start(FIRST_DATE)
     books.counts.unchecked = world.clock.today()
-    await world.do(f"on hq init --host {address_of(HUB)} --tenant acme --tenant beta --mqtt-port 8883 --detach")
+    await world.do(f"on hq init --host {address_of(HUB)} --tenant acme --tenant beta {PORTS} --detach")
     await world.do(f"mkdir safe && mv {directory_of(HUB)}/fabric/root/root.key safe")
     note_authorities(world)
     await world.do(set_in_plan("acme", "administrators", ["hq/admin", "hq/bob"]))
@@ -51,7 +52,7 @@ def outdate_backups(world, site):
 @action(6, lambda books: [] if books.faults_at(HUB) else [site for site in TENANTS_AT if site not in books.open_sites])
 async def open_site(world, site):
     has_run = pathlib.Path(site, "earlier.log").exists()
-    flags = f"--host {address_of(site)} --tenants {','.join(TENANTS_AT[site])} --site --mqtt-port 8883 {ROOT_KEY}"
+    flags = f"--host {address_of(site)} --tenants {','.join(TENANTS_AT[site])} --site {PORTS} {ROOT_KEY}"
     await world.do(f"on hq token create --broker {site}/b1 {flags} | on {site} join - --detach")
     if has_run:
         await world.do(f"on {site} stream confirm")

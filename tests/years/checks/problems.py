@@ -27,6 +27,9 @@ REASONS_OF = {
     "clock": LINK | LIFETIMES | {"refused", "bundle-refused", "file-refused", "certificates-early"},
     "disk": ROOM | LIFETIMES | {"disk-full", "commits-failed", "file-refused", "enrolment", "bundle-refused"},
     "quota": ROOM | {"quota-full"},
+    "greed": ROOM | {"client-limit", "queue-drops", "session-room", "device-failing"},
+    # Only logs roll at the quota, so retained values are refused.
+    "limits above the quota": {"quota-full"},
     # All machines stand still in a jump, so bridges can end with messages on their way.
     "pause": {"dropped", "refused"},
     "restore": {"copy-missed"},
