@@ -96,9 +96,10 @@ catalogue! {
     /// The message has missed its stream, or all its subscribers, because their broker is out of reach. Subscribers in reach have it.
     /// `glocal edges` shows the cause. Publish it again when the edge is up.
     Unreachable = "unreachable", "a broker that wants the message is out of reach";
-    /// The tenant has no memory left on this broker for a new session, for a subscription, or for a large message that it sends.
+    /// The tenant, or the share of the client's name, has no memory left on this broker for a new session, for a subscription, or for
+    /// a large message that it sends.
     /// Sessions and subscriptions that exist are kept; a session that has waited for five seconds to send a large message ends.
-    /// Use fewer sessions and subscriptions or shorter names, or allow the tenant more memory.
+    /// Use fewer sessions, subscriptions and large messages at once, or allow the tenant more memory.
     Memory = "memory", "no memory left for this tenant";
     /// The payload is larger than the fabric allows.
     PayloadTooLarge = "payload-too-large", "maximum payload exceeded";

@@ -19,7 +19,6 @@ use crate::count::{Counters, Drop as DropReason};
 use crate::delivery::loss_report::LossReports;
 use crate::delivery::replies::{ReplyRoute, ReplyRoutes};
 use crate::deny::{Deny, Escaped};
-use crate::hash::fnv1a;
 use crate::keys::TenantKey;
 use crate::limits::TENANT_KEYS_MAX;
 use crate::mqtt::stored::StoreState;
@@ -233,8 +232,7 @@ impl TenantState {
 
     /// Remembers a client that a limit has refused, for the list of problems.
     pub fn note_refused(&self, client: &Principal, reason: Deny, is_within_share: bool, now: Time) {
-        let hash = client.name_hash().unwrap_or_else(|| fnv1a(client.uid().bytes()));
-        self.lines().note_client((reason, is_within_share), hash, || client.short_name(), now);
+        self.lines().note_client((reason, is_within_share), client.owner_hash(), || client.short_name(), now);
     }
 
     /// Counts one more session. Returns false and counts none if the tenant has reached the limit of its section, or if the

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use glocal_client::{Client, KeyValue, Streams};
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{Account, Reserved};
+use glocal_core::quota::memory::{Account, Owner};
 use glocal_core::quota::rate::Admission;
 use hyper::HeaderMap;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use crate::answer::{self, Outcome};
 use crate::conditions::{Conditions, ResourceState};
 use crate::failure::Failure;
 use crate::inflow::{Gate, GateInUse};
-use crate::memory::Memory;
+use crate::memory::{Memory, RefusalCounter, Reservation};
 use crate::names;
 use crate::pace::Input;
 use crate::target::Target;
@@ -33,6 +33,10 @@ type SessionLookup = dyn Fn() -> Option<Arc<SessionHandle>> + Send + Sync;
 pub struct Host {
     /// Memory of the session's tenant.
     pub memory: Arc<Account>,
+    /// The client, for whose share that memory counts.
+    pub owner: Owner,
+    /// Counts a request that is refused for lack of memory.
+    pub count_refusal: Arc<RefusalCounter>,
     /// Decision of the session's rate limiter about the current request.
     pub admission: Arc<Admission>,
     /// Largest payload of a message.
@@ -74,7 +78,7 @@ pub(crate) struct Call {
     /// Time to wait for each answer.
     pub(crate) timeout: Duration,
     /// Memory of the body.
-    pub(crate) reserved: Reserved,
+    pub(crate) reserved: Reservation,
 }
 
 impl Call {

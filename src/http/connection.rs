@@ -34,7 +34,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// Serves the requests on `stream` through the session at the other end of `pipe`. If the session is refused, the first
 /// request gets the reason. Returns when both are closed.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: DuplexStream, host: Host) {
-    let memory = Memory::new(Arc::clone(&host.memory));
+    let memory = Memory::new(Arc::clone(&host.memory), host.owner, Arc::clone(&host.count_refusal));
     let mut stream = Watched::new(stream, memory.clone(), Arc::clone(&host.has_stalled));
     let gate = Gate::default();
     let (from_session, to_session) = tokio::io::split(pipe);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use glocal_core::deny::Access;
 use glocal_core::limits::HTTP_JSON_OBJECT_VALUES;
-use glocal_core::quota::memory::Reserved;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, StatusCode};
@@ -16,7 +16,7 @@ use crate::call::{Call, OpenSession};
 use crate::conditions::{Conditions, ResourceState};
 use crate::digest::Digests;
 use crate::failure::Failure;
-use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, reserve};
+use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, Reservation, reserve};
 use crate::pace::Input;
 use crate::route::{Route, SITE, TIMEOUT, Takes};
 use crate::routes::{find, methods};
@@ -52,7 +52,8 @@ pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) 
 async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answer {
     let (head, body) = request.into_parts();
     let mut input = Input::new(body);
-    let mut reserved = link.memory.reservation();
+    let access = if head.method.is_safe() { Access::Read } else { Access::Write };
+    let mut reserved = link.memory.reservation(access);
     let Some((route, names)) = find(head.method.as_str(), head.uri.path()) else {
         let is_read = read(&mut input, Takes::Nothing, 0, &mut reserved).await.is_ok();
         let answer = unknown(link, head.uri.path());
@@ -131,7 +132,7 @@ async fn read(
     input: &mut Input,
     takes: Takes,
     payload_bytes_max: usize,
-    reserved: &mut Reserved,
+    reserved: &mut Reservation,
 ) -> Result<Bytes, Failure> {
     let bytes_max = takes.bytes_max(payload_bytes_max);
     let mut make_room = |body: &mut Vec<u8>, bytes: usize| {
@@ -156,7 +157,7 @@ async fn read(
 }
 
 /// Reserves the memory that a body takes when it is parsed, if it is JSON.
-fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reserved) -> Result<(), Failure> {
+fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reservation) -> Result<(), Failure> {
     let Some(values_max) = takes.values_max() else { return Ok(()) };
     let values = json::count_values(body);
     if values > values_max {

@@ -210,7 +210,7 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
-    use glocal_core::quota::memory::{Account, MemoryBounds, Pool};
+    use glocal_core::quota::memory::{Account, MemoryBounds, Owner, Pool};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
     use tokio::time::timeout;
 
@@ -228,7 +228,7 @@ mod tests {
             }
         });
         let gate = Gate::default();
-        let in_use = gate.meter(Reading::new(Arc::clone(account)));
+        let in_use = gate.meter(Reading::new(Arc::clone(account), Owner::Client(1)));
         (Inflow::new(near, gate), in_use)
     }
 
@@ -274,7 +274,7 @@ mod tests {
         let account = account();
         let collecting = || {
             let (inflow, _) = subscription(&account, &[1_024; 2_048]);
-            let gate = inflow.gate.collect(Reading::new(Arc::clone(&account)), 2 * LARGE);
+            let gate = inflow.gate.collect(Reading::new(Arc::clone(&account), Owner::Client(1)), 2 * LARGE);
             (inflow, gate)
         };
         let ((mut first, first_gate), (mut second, _second_gate)) = (collecting(), collecting());

@@ -1,14 +1,16 @@
-//! Charges the memory of HTTP request and response bodies to the connection's tenant.
+//! Charges the memory of HTTP request and response bodies to the connection's tenant. Reservations also count for its client's name.
 //!
 //! Memory is reserved before a body is read, and a request without room is refused. The size of an answer is known only
 //! when it exists. So it is charged afterwards, and a client that does not read it loses its connection in a shortage.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use glocal_core::deny::Access;
 use glocal_core::limits::HTTP_FREE_BYTES;
-use glocal_core::quota::memory::{Account, Charge, Reading, Reserved};
+use glocal_core::quota::memory::{Account, Charge, Owner, Reading, Reserved};
 
 use crate::failure::Failure;
 
@@ -21,12 +23,24 @@ pub(crate) const JSON_VALUE_BYTES: usize = 64;
 /// Estimated memory of one parsed header beside its text, in bytes.
 pub(crate) const HEADER_BYTES: usize = 128;
 
+/// Callback that counts a request for which there is no memory.
+pub(crate) type RefusalCounter = dyn Fn(Access) + Send + Sync;
+
 /// Memory of one connection.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Memory {
     account: Arc<Account>,
+    owner: Owner,
+    count_refusal: Arc<RefusalCounter>,
     /// Size of the answers that are not written yet.
     unwritten: Arc<AtomicUsize>,
+}
+
+/// Memory of one request. It is given back on drop.
+pub(crate) struct Reservation {
+    reserved: Reserved,
+    access: Access,
+    count_refusal: Arc<RefusalCounter>,
 }
 
 /// Part of an answer, which is charged until it is written.
@@ -37,18 +51,19 @@ struct Charged {
 }
 
 impl Memory {
-    pub(crate) fn new(account: Arc<Account>) -> Self {
-        Self { account, unwritten: Arc::default() }
+    pub(crate) fn new(account: Arc<Account>, owner: Owner, count_refusal: Arc<RefusalCounter>) -> Self {
+        Self { account, owner, count_refusal, unwritten: Arc::default() }
     }
 
-    /// Returns an empty reservation.
-    pub(crate) fn reservation(&self) -> Reserved {
-        Reserved::new(Arc::clone(&self.account))
+    /// Returns an empty reservation, whose refusal counts under `access`.
+    pub(crate) fn reservation(&self, access: Access) -> Reservation {
+        let reserved = Reserved::owned_by(Arc::clone(&self.account), self.owner);
+        Reservation { reserved, access, count_refusal: Arc::clone(&self.count_refusal) }
     }
 
     /// Returns an empty charge for large messages.
     pub(crate) fn reading(&self) -> Reading {
-        Reading::new(Arc::clone(&self.account))
+        Reading::new(Arc::clone(&self.account), self.owner)
     }
 
     /// Charges a part of an answer for as long as it exists.
@@ -69,11 +84,21 @@ impl Memory {
 }
 
 /// Raises a reservation to `bytes`. One request takes at most half of the memory that its tenant may reserve.
-pub(crate) fn reserve(reserved: &mut Reserved, bytes: usize) -> Result<(), Failure> {
-    if bytes <= HTTP_FREE_BYTES || reserved.resize(bytes.min(reserved.half_of_limit())) {
+pub(crate) fn reserve(reservation: &mut Reservation, bytes: usize) -> Result<(), Failure> {
+    if bytes <= HTTP_FREE_BYTES || reservation.reserved.resize_for_message(bytes) {
         return Ok(());
     }
-    Err(Failure::new(503, "the tenant has no memory left for this body; send fewer large requests at once"))
+    (reservation.count_refusal)(reservation.access);
+    Err(Failure::new(
+        503,
+        "the client or its tenant has no memory left for this body; send fewer large requests at once",
+    ))
+}
+
+impl fmt::Debug for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Memory").field("owner", &self.owner).finish_non_exhaustive()
+    }
 }
 
 impl AsRef<[u8]> for Charged {
@@ -99,16 +124,34 @@ pub(crate) mod tests {
     /// Returns the memory of a connection whose tenant has 8 MiB.
     pub(crate) fn memory() -> Memory {
         let pool = Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 8 * MIB });
-        Memory::new(Arc::new(Account::new(Arc::new(pool))))
+        Memory::new(Arc::new(Account::new(Arc::new(pool))), Owner::Client(1), Arc::new(|_| ()))
+    }
+
+    fn of_name(memory: &Memory, name: u64) -> Memory {
+        Memory { owner: Owner::Client(name), ..memory.clone() }
+    }
+
+    #[test]
+    fn a_name_that_stops_within_its_bodies_is_refused_and_counted_and_its_neighbour_is_served() {
+        for (bytes, expected) in [(MIB / 2, 4), (100 * MIB, 1)] {
+            let refusals = Arc::new(AtomicUsize::new(0));
+            let counted = Arc::clone(&refusals);
+            let count_refusal = Arc::new(move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
+            let greedy = Memory { count_refusal, ..memory() };
+            let mut all: Vec<_> = (0..25).map(|_| greedy.reservation(Access::Write)).collect();
+            let granted = all.iter_mut().filter_map(|reserved| reserve(reserved, bytes).ok()).count();
+            assert_eq!((granted, refusals.load(Ordering::Relaxed)), (expected, 25 - expected));
+            assert_eq!(reserve(&mut of_name(&greedy, 2).reservation(Access::Write), bytes), Ok(()));
+        }
     }
 
     #[test]
     fn large_bodies_take_turns_and_small_ones_always_fit() {
         let memory = memory();
-        let mut all: Vec<_> = (0..4).map(|_| memory.reservation()).collect();
+        let mut all: Vec<_> = (0..4).map(|name| of_name(&memory, name).reservation(Access::Write)).collect();
         let granted = all.iter_mut().filter_map(|reserved| reserve(reserved, 100 * MIB).ok()).count();
         assert_eq!(granted, 2);
-        assert_eq!(reserve(&mut memory.reservation(), HTTP_FREE_BYTES), Ok(()));
+        assert_eq!(reserve(&mut memory.reservation(Access::Write), HTTP_FREE_BYTES), Ok(()));
         all.clear();
         assert_eq!(memory.account.reserved(), 0);
     }

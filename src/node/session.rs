@@ -22,7 +22,7 @@ use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::limits::{RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_PINGS_MAX, SESSION_RESERVED_BYTES, TURN_WORK};
 use glocal_core::queue::sched::{DropReason, Drops};
 use glocal_core::queue::session::{Dialect, SessionHandle};
-use glocal_core::quota::memory::{Reading, Room};
+use glocal_core::quota::memory::{Owner, Reading, Room};
 use glocal_core::quota::rate::Rest;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
@@ -198,7 +198,8 @@ where
         turns::pay_as(&presence.tenant);
         presence.note_certificate(self.machine.principal());
         self.presence_bytes = bytes;
-        self.reading = Some(Reading::new(Arc::clone(presence.tenant.memory())));
+        let owner = Owner::Client(self.machine.principal().owner_hash());
+        self.reading = Some(Reading::new(Arc::clone(presence.tenant.memory()), owner));
         let account = Account::new(Arc::clone(&self.context.shared), Arc::clone(&presence.tenant));
         self.pump.count_in(account, Arc::clone(presence.tenant.memory()));
         Ok(presence)

@@ -362,7 +362,7 @@ async fn begin(fabric: Arc<Fabric>, at: std::net::SocketAddr) -> (Peer, Option<S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memory_and_begun_messages_finish() {
+async fn two_hundred_that_stop_within_a_message_hold_only_the_share_of_their_name_and_begun_messages_finish() {
     let count = crowd();
     const TENANT: u64 = 20 * MIB;
     let fabric = Arc::new(Fabric::new());
@@ -392,9 +392,9 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
     })
     .await;
     println!("{} KiB charged, {} MiB resident", most / 1024, grown / MIB);
-    assert!(most > TENANT / 4, "{most} bytes are not much");
-    // Half of the tenant's memory is for input. The rest is the margin for other memory.
-    assert!(most <= TENANT / 2 + MIB, "{most} bytes");
+    assert!(most > TENANT / 8, "{most} bytes are not much");
+    // Half of the tenant's memory is for input, and one name gets half of that. The rest is the margin for other memory.
+    assert!(most <= TENANT / 4 + MIB, "{most} bytes");
     bounds::check!(grown < 64 * MIB, "{} MiB more", grown / MIB);
     // Writers without room get an error and are counted. The other writers can finish their messages.
     let mut begun = Vec::new();
@@ -408,11 +408,13 @@ async fn two_hundred_that_stop_within_a_message_hold_half_of_their_tenants_memor
             }
         }
     }
-    // The small buffers of the writers without room take their part of that half, more or less by the order of arrival.
-    assert!(begun.len() >= 4 && (begun.len() * LARGE) as u64 <= TENANT / 2, "{} have begun", begun.len());
+    // The small buffers of the writers without room take their part of that share, more or less by the order of arrival.
+    assert!(begun.len() >= 2 && (begun.len() * LARGE) as u64 <= TENANT / 4, "{} have begun", begun.len());
     assert_eq!(begun.len() + refused, count);
     let labels = &["tenantA", "access=\"write\"", "reason=\"memory\""];
     assert_eq!(read("glocal_denied_total", labels), refused as u64);
+    publish(&andy, Class::Ctrl, "large", vec![8; LARGE]).await;
+    assert_eq!(message(&mut large).await.payload(), vec![8; LARGE], "a neighbour is served meanwhile");
     for peer in &mut begun {
         peer.send_bytes(&[7]).await.unwrap();
         assert_eq!(message(&mut large).await.payload(), vec![7; LARGE]);

@@ -224,6 +224,11 @@ impl Principal {
         Some(fnv1a(region.as_str().bytes().chain([b'/']).chain(agent.as_str().bytes())))
     }
 
+    /// Returns [`Self::name_hash`], or a hash of the certificate for a client without a name.
+    pub fn owner_hash(&self) -> u64 {
+        self.name_hash().unwrap_or_else(|| fnv1a(self.uid().bytes()))
+    }
+
     /// Returns the broker that the URI SAN of the leaf names.
     pub const fn node(&self) -> Option<&NodeId> {
         self.node.as_ref()

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use crate::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX, SWEPT_ENTRIES_MAX};
+use crate::limits::{
+    REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX, REPLY_ROUTES_RESERVED_PARTS, SWEPT_ENTRIES_MAX,
+};
 use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved, Trim as _};
 use crate::time::Time;
@@ -73,7 +75,9 @@ impl Held {
 
     /// Returns false if there is no room for one more route.
     fn has_room(&mut self, subject: &str) -> bool {
-        self.routes.len() < REPLY_ROUTES_MAX && self.reserve(held_bytes(subject))
+        let more = held_bytes(subject);
+        let bytes_max = self.memory.as_ref().map_or(usize::MAX, |memory| memory.limit() / REPLY_ROUTES_RESERVED_PARTS);
+        self.routes.len() < REPLY_ROUTES_MAX && self.bytes + more <= bytes_max && self.reserve(more)
     }
 }
 
@@ -180,14 +184,14 @@ mod tests {
     }
 
     #[test]
-    fn reply_routes_take_no_more_than_their_tenants_memory() {
+    fn reply_routes_leave_most_of_their_tenants_memory_to_sessions() {
         let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
         let routes = ReplyRoutes::charged_to(pool.open(TenantKey(0)));
         let subject = |number: usize| format!("{number:0>1000}");
         assert!((0..5_000).all(|n| routes.remember(&subject(n), ROUTE, Time(n as u64))));
         let remembered = routes.len.load(Ordering::Acquire);
-        assert!((1_000..4_000).contains(&remembered), "{remembered}");
-        assert!(pool.reserved() <= 4 << 20);
+        assert!((150..250).contains(&remembered), "{remembered}");
+        assert!(pool.reserved() <= 256 << 10);
         assert_eq!(routes.find(&subject(4_999), Time(5_000)), Some(ROUTE));
         while routes.sweep(Time::from_millis(2 * REPLY_ROUTE_MS)) {}
         assert_eq!(pool.reserved(), 0);

@@ -21,6 +21,14 @@ pub const BURST_PARTS: usize = 64;
 /// Divisor of the memory for messages. When they take more than that part, queued frames are copied, so that none keeps a larger
 /// buffer in memory.
 pub const TIGHT_PARTS: usize = 8;
+/// Number of a tenant's names that may each read one large message without room. With one, a client that stops within its message
+/// would stop all others.
+pub const READING_NAMES_WITHOUT_ROOM: usize = 2;
+/// Divisor of the memory that a tenant can still reserve: the routing caches for messages of other brokers take at most that part.
+/// So they get a quarter of all, however many subjects a client there makes up.
+pub const FAR_CACHES_FREE_PARTS: usize = 3;
+/// Divisor of the memory that a tenant may reserve: its reply routes take at most that part, and leave the rest to sessions.
+pub const REPLY_ROUTES_RESERVED_PARTS: usize = 8;
 /// Memory of one unfinished handshake over TCP, in bytes: TLS keeps up to 64 KiB of an unfinished message.
 pub const TCP_HANDSHAKE_BYTES: usize = 80 * 1024;
 /// The same over QUIC, which adds the state of a connection and its buffers.

@@ -17,7 +17,7 @@
 //! - A tenant below its part is not limited before that last sixteenth. For messages that it reads the limit is half of
 //!   that part.
 //! - Use beyond the pool is bounded: one step for every holder, room that was granted before, one message for each
-//!   otherwise empty lane and flow, one message for each tenant that is being read, and a part for all light tenants.
+//!   otherwise empty lane and flow, two messages for each tenant that are being read, and a part for all light tenants.
 //!
 //! A payload for many targets is charged to each of them in full. Memory that stays in use beside messages is reserved
 //! by tenants ([`Reserved`]), or set aside by the node ([`Aside`]).
@@ -44,7 +44,8 @@ mod trim;
 
 pub use aside::Aside;
 pub(crate) use names::Claim;
-pub use names::NameClaim;
+use names::Holdings;
+pub use names::{NameClaim, Owner};
 pub use reading::{Reading, Room};
 pub use reserved::Reserved;
 pub use trim::Trim;
@@ -78,8 +79,6 @@ struct Usage {
     used: AtomicUsize,
     /// Reserved bytes, which are not part of `used`.
     reserved: AtomicUsize,
-    /// Part of `used` for messages that sessions read.
-    reading: AtomicUsize,
     /// Number of tenants with charged memory, or of holders of one tenant.
     holders: AtomicUsize,
 }
@@ -88,6 +87,8 @@ struct Usage {
 #[derive(Debug)]
 pub struct Pool {
     usage: Usage,
+    /// Part of the charged memory for messages that sessions read.
+    reading: AtomicUsize,
     aside: AtomicUsize,
     node_max: AtomicUsize,
     tenant_max: AtomicUsize,
@@ -107,6 +108,7 @@ impl Pool {
     pub fn new(bounds: MemoryBounds) -> Self {
         Self {
             usage: Usage::default(),
+            reading: AtomicUsize::new(0),
             aside: AtomicUsize::new(0),
             node_max: AtomicUsize::new(bounds.node_bytes),
             tenant_max: AtomicUsize::new(bounds.tenant_bytes),
@@ -179,8 +181,10 @@ pub struct Account {
     own_max: AtomicUsize,
     /// True if each of its clients may reserve only a part, see [`NameClaim`].
     limits_names: AtomicBool,
-    /// Bytes that these clients have reserved, by the hashes of their names.
-    names: Mutex<HashMap<u64, usize>>,
+    /// Part of the reserved memory that has an owner.
+    names: Mutex<Holdings>,
+    /// Part of the charged memory for messages that sessions read.
+    readers: Mutex<Holdings>,
 }
 
 impl Account {
@@ -193,6 +197,7 @@ impl Account {
             own_max: AtomicUsize::new(usize::MAX),
             limits_names: AtomicBool::new(false),
             names: Mutex::default(),
+            readers: Mutex::default(),
         }
     }
 

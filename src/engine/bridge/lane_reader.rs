@@ -18,6 +18,7 @@ use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::queue::claims::Claims;
+use glocal_core::quota::memory::Owner;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -333,7 +334,7 @@ impl LaneReader {
                 brokers: BTreeMap::new(),
                 senders: BTreeMap::new(),
                 cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
-                route_cache: RouteCache::new(account),
+                route_cache: RouteCache::new(account, Owner::OtherBrokers),
                 behind: Behind::default(),
                 drops: false,
                 owed: None,

@@ -2,7 +2,7 @@
 //! has one, and so has the traffic of each tenant and class from other brokers.
 //!
 //! It has at most [`CACHE_ENTRIES_MAX`] entries, plus one on trial, and [`CACHE_BYTES_MAX`] bytes, charged to the tenant. When it is full
-//! or the tenant has no memory left, it evicts entries one by one, but only a few, since evicting thousands would take long. If the new
+//! or its [`Owner`] has no memory left, it evicts entries one by one, but only a few, since evicting thousands would take long. If the new
 //! entry still does not fit, it removes all entries, and frees them over several time slices (*turns*).
 //!
 //! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name stays only
@@ -19,7 +19,7 @@ use glocal_core::limits::{
     CACHE_BYTES_FREE, CACHE_BYTES_MAX, CACHE_DROPPED_BYTES_MAX, CACHE_ENTRIES_AT_ONCE, CACHE_ENTRIES_MAX,
     CACHE_FORGOTTEN_MAX, WORK_FORGOTTEN,
 };
-use glocal_core::quota::memory::{Account, Reserved, Trim as _};
+use glocal_core::quota::memory::{Account, Owner, Reserved, Trim as _};
 use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
 use hashbrown::{DefaultHashBuilder, HashTable};
@@ -119,8 +119,8 @@ pub(crate) struct Cache<V> {
 }
 
 impl<V: Value> Cache<V> {
-    /// Returns an empty cache. Its memory is charged to `account`.
-    pub(crate) fn new(account: Option<Arc<Account>>) -> Self {
+    /// Returns an empty cache. Its memory is charged to `account`, and counts for the share of `owner`.
+    pub(crate) fn new(account: Option<Arc<Account>>, owner: Owner) -> Self {
         Self {
             entries: Vec::new(),
             index: HashTable::new(),
@@ -128,7 +128,7 @@ impl<V: Value> Cache<V> {
             last: 0,
             next: 0,
             bytes: 0,
-            memory: account.map(Reserved::new),
+            memory: account.map(|account| Reserved::owned_by(account, owner)),
             is_unpaid: false,
             recent_names: RecentNames::default(),
             is_last_on_trial: false,
@@ -336,6 +336,8 @@ mod tests {
 
     use super::*;
 
+    const CLIENT: Owner = Owner::Client(1);
+
     impl Value for usize {}
 
     fn put(cache: &mut Cache<usize>, n: usize, bytes: usize) -> usize {
@@ -355,7 +357,7 @@ mod tests {
 
     #[test]
     fn everything_is_found_by_number_and_text_until_it_is_replaced() {
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         put_twice(&mut cache, 1_000);
         assert!((0..1_000).all(|n| get(&mut cache, n) == Some(n)));
         assert_eq!((get(&mut cache, 1_000), cache.place((2, b"1"))), (None, None));
@@ -368,13 +370,13 @@ mod tests {
 
     #[test]
     fn names_are_cached_from_their_second_use_on() {
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         for n in 0..2_000 {
             put(&mut cache, n, 0);
             assert_eq!(get(&mut cache, n), Some(n));
         }
         assert!(cache.entries.len() < 2 * CACHE_ENTRIES_AT_ONCE, "{} stay", cache.entries.len());
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         for n in (0..10_000).cycle().take(30_000) {
             if get(&mut cache, n).is_none() {
                 put(&mut cache, n, 0);
@@ -386,7 +388,7 @@ mod tests {
     #[test]
     fn names_that_never_repeat_neither_pile_up_nor_evict_those_in_use() {
         const IN_USE: usize = 100;
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         put_twice(&mut cache, IN_USE);
         for n in IN_USE..400_000 {
             put(&mut cache, n, 0);
@@ -397,7 +399,7 @@ mod tests {
 
     #[test]
     fn it_forgets_one_for_another_when_it_is_full() {
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         let all = CACHE_ENTRIES_MAX + 1_000;
         for _ in 0..2 {
             (0..all).for_each(|n| _ = put(&mut cache, n, 0));
@@ -415,7 +417,7 @@ mod tests {
     fn the_tenant_pays_and_without_room_nothing_is_kept_for_long() {
         let pool = Arc::new(Pool::new(MemoryBounds::of_node(4 * 1024 * 1024)));
         let account = pool.open(TenantKey(1));
-        let mut cache = Cache::new(Some(Arc::clone(&account)));
+        let mut cache = Cache::new(Some(Arc::clone(&account)), CLIENT);
         put(&mut cache, 0, 100);
         assert_eq!(account.reserved(), 0, "a few names are part of the session");
         for n in 0..10_000 {
@@ -426,9 +428,23 @@ mod tests {
         assert!(cache.entries.len() < 5_000 && get(&mut cache, 9_999) == Some(9_999), "{}", cache.entries.len());
         put(&mut cache, 0, 3_000_000);
         assert_eq!((get(&mut cache, 0), cache.entries.len()), (Some(0), 1));
-        assert!(account.reserved() > 900_000, "removed entries still take memory: {}", account.reserved());
+        assert!(account.reserved() > 400_000, "removed entries still take memory: {}", account.reserved());
         assert!(!cache.forget_unpaid(&mut Work::default()));
         assert_eq!((account.reserved(), cache.entries.len()), (0, 0));
+    }
+
+    #[test]
+    fn the_caches_of_one_owner_leave_memory_for_the_sessions_of_others() {
+        for owner in [CLIENT, Owner::OtherBrokers] {
+            let account = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20))).open(TenantKey(1));
+            let mut caches: Vec<_> = (0..4).map(|_| Cache::new(Some(Arc::clone(&account)), owner)).collect();
+            for cache in &mut caches {
+                for n in 0..4_000 {
+                    put(cache, n / 2, 1_000);
+                }
+            }
+            assert!(account.reserve(1 << 20), "{owner:?} has {} bytes", account.reserved());
+        }
     }
 
     struct Large(usize);
@@ -446,7 +462,7 @@ mod tests {
     #[test]
     fn large_entries_are_dropped_in_several_turns() {
         let turn = usize::try_from(TURN_WORK).unwrap();
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         for bytes in [CACHE_DROPPED_BYTES_MAX, 1] {
             cache.put((1, b"a"), Large(3 * turn), bytes);
         }
@@ -458,7 +474,7 @@ mod tests {
 
     #[test]
     fn removed_entries_leave_no_memory_behind() {
-        let mut cache = Cache::new(None);
+        let mut cache = Cache::new(None, CLIENT);
         put_twice(&mut cache, 1_000);
         for _ in 0..990 {
             cache.forget(0);

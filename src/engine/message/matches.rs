@@ -13,7 +13,7 @@ use glocal_core::limits::{LIST_PARTS, WORK_DECISION};
 use glocal_core::name::{Class, OwnedName, RawName};
 use glocal_core::queue::claims::{Claim, Claims};
 use glocal_core::queue::session::{Dialect, SessionHandle};
-use glocal_core::quota::memory::Account;
+use glocal_core::quota::memory::{Account, Owner};
 use glocal_core::quota::work::Work;
 use glocal_core::table::{Found, Match, Table};
 use glocal_core::tenant::Tenant;
@@ -48,10 +48,11 @@ pub(crate) struct MatchCache<V> {
 
 impl<V: Value> MatchCache<V> {
     /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in `claims`, and wake
-    /// `waiter` when they may continue.
+    /// `waiter` when they may continue. A cache without a `waiter` is for the messages of other brokers.
     pub(crate) fn new(account: Option<Arc<Account>>, claims: Arc<Claims>, waiter: Option<Arc<SessionHandle>>) -> Self {
+        let client = waiter.as_ref().map(|session| Owner::Client(session.principal().owner_hash()));
         Self {
-            entries: Cache::new(account),
+            entries: Cache::new(account, client.unwrap_or(Owner::OtherBrokers)),
             search: Search::default(),
             claims,
             waiter,

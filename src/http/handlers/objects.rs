@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, iter, try_unfold};
 use glocal_client::{BucketError, Download, ObjectInfo, ObjectMeta, ObjectStore, Part, Upload};
+use glocal_core::deny::Access;
 use glocal_core::limits::{CLIENT_OUTBOX_BYTES_MAX, OBJECT_CHUNK_BYTES, OBJECT_CHUNKS_IN_FLIGHT_MAX};
-use glocal_core::quota::memory::Reserved;
 use serde_json::{Value, json};
 
 use super::stored::{Plan, Stored, tagged};
@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::conditions::{Conditions, ResourceState};
 use crate::failure::Failure;
 use crate::headers;
-use crate::memory::reserve;
+use crate::memory::{Reservation, reserve};
 use crate::pace::Input;
 use crate::shapes::StoredObject;
 
@@ -36,7 +36,7 @@ pub(crate) async fn put_object(mut call: Call) -> Outcome {
     if let Some(size) = size.filter(|size| *size > OBJECT_CHUNK_BYTES as u64) {
         check_size(&bucket, size).await?;
     }
-    let mut reserved = call.link.memory.reservation();
+    let mut reserved = call.link.memory.reservation(Access::Write);
     let bytes = size.and_then(|size| usize::try_from(size).ok()).unwrap_or(usize::MAX);
     reserve(&mut reserved, bytes.saturating_mul(2).min(UPLOAD_BYTES))?;
 
@@ -122,7 +122,7 @@ fn describe(object: &ObjectInfo) -> Stored {
 /// Object on its way to the client.
 struct Sending {
     source: ObjectReader,
-    _reserved: Reserved,
+    _reserved: Reservation,
 }
 
 enum ObjectReader {

@@ -10,7 +10,6 @@ use glocal_client::{Class, Message, Publish, RequestError, Subscribe, Subscripti
 use glocal_core::deny::Deny;
 use glocal_core::limits::{HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::Reserved;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_ENCODING, HeaderName};
 use serde_json::json;
@@ -20,7 +19,7 @@ use crate::answer::{self, BYTES, EVENTS, Outcome};
 use crate::call::{Call, OpenSession};
 use crate::failure::Failure;
 use crate::inflow::GateInUse;
-use crate::memory::reserve;
+use crate::memory::{Reservation, reserve};
 use crate::shapes::{Event, Refusal, base64};
 use crate::target::{Kind, Parameter};
 use crate::{headers, names};
@@ -101,7 +100,7 @@ struct Events {
     link: Arc<OpenSession>,
     reported_drops: u64,
     has_ended: bool,
-    _reserved: Reserved,
+    _reserved: Reservation,
 }
 
 impl Events {

@@ -1,14 +1,31 @@
 //! Keeps one client from reserving all the memory of its tenant, which would lock the other clients out.
 //!
-//! This applies to tenants with stored MQTT sessions, which serve fleets of devices. The connections, subscriptions, wills
-//! and parked sessions of one certificate name may hold as much as the tenant can still reserve. So a gateway gets half. The same name
-//! can take a further quarter in the tenant's store, so a larger part here would leave the others nothing.
+//! One certificate name may hold as much as the tenant can still reserve. So a gateway gets half. The same name can take a further
+//! quarter in the tenant's store, so a larger part here would leave the others nothing.
+//!
+//! Routing caches and the bodies of HTTP count in every tenant. Connections, subscriptions, wills and parked sessions count in tenants
+//! with stored MQTT sessions, which serve fleets of devices.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use hashbrown::HashMap;
+
 use super::Account;
-use crate::limits::TENANT_RESERVED_BYTES_MIN;
+use crate::limits::{FAR_CACHES_FREE_PARTS, TENANT_RESERVED_BYTES_MIN};
+
+/// Party within a tenant for which memory counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Owner {
+    /// All sessions of one client, by the hash of its name.
+    Client(u64),
+    /// The clients of all other brokers together.
+    OtherBrokers,
+}
+
+/// Number of bytes of each owner that has any.
+#[derive(Debug, Default)]
+pub(super) struct Holdings(HashMap<Owner, usize>);
 
 /// Result of [`Account::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +45,25 @@ pub struct NameClaim {
     bytes: usize,
 }
 
+impl Holdings {
+    pub(super) fn held(&self, owner: Owner) -> usize {
+        self.0.get(&owner).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of further owners.
+    pub(super) fn others(&self, owner: Owner) -> usize {
+        self.0.len() - usize::from(self.0.contains_key(&owner))
+    }
+
+    /// Replaces `old` bytes of an owner by `new` ones.
+    pub(super) fn replace(&mut self, owner: Owner, old: usize, new: usize) {
+        match self.held(owner).saturating_sub(old) + new {
+            0 => self.0.remove(&owner),
+            bytes => self.0.insert(owner, bytes),
+        };
+    }
+}
+
 impl Account {
     /// Switches the limit for each name on or off. Earlier reservations do not count for it.
     pub(crate) fn set_limits_names(&self, limits_names: bool) {
@@ -37,24 +73,28 @@ impl Account {
     /// Counts `bytes` that a client is about to reserve, by the hash of its name. Returns `None` if that name holds too much.
     pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<Claim> {
         let Some(name) = name.filter(|_| self.limits_names.load(Ordering::Relaxed)) else { return Some(Claim::Free) };
-        let free_bytes = self.reservable(bytes).saturating_sub(self.reserved() + bytes);
-        let mut names = self.names.lock();
-        let held_bytes = names.get(&name).copied().unwrap_or(0) + bytes;
-        if held_bytes > free_bytes.max(TENANT_RESERVED_BYTES_MIN) {
-            return None;
-        }
-        names.insert(name, held_bytes);
-        Some(Claim::Counted)
+        self.claim_for(Owner::Client(name), bytes, 0).then_some(Claim::Counted)
     }
 
     /// Reverses [`Self::claim`].
     pub(crate) fn unclaim(&self, claim: Claim, name: Option<u64>, bytes: usize) {
         let (Claim::Counted, Some(name)) = (claim, name) else { return };
+        self.names.lock().replace(Owner::Client(name), bytes, 0);
+    }
+
+    /// Counts `bytes` that an owner is about to reserve. Returns false if it would then exceed its share by more than `excess_bytes`.
+    pub(super) fn claim_for(&self, owner: Owner, bytes: usize, excess_bytes: usize) -> bool {
+        let free_bytes = self.reservable(bytes).saturating_sub(self.reserved() + bytes);
+        let share_bytes = match owner {
+            Owner::Client(_) => free_bytes,
+            Owner::OtherBrokers => free_bytes / FAR_CACHES_FREE_PARTS,
+        };
         let mut names = self.names.lock();
-        let held_bytes = names.remove(&name).unwrap_or(0).saturating_sub(bytes);
-        if held_bytes > 0 {
-            names.insert(name, held_bytes);
+        let fits = names.held(owner) + bytes <= share_bytes.max(TENANT_RESERVED_BYTES_MIN) + excess_bytes;
+        if fits {
+            names.replace(owner, 0, bytes);
         }
+        fits
     }
 }
 
@@ -99,6 +139,18 @@ mod tests {
         let gateway = take_all(&account, 1);
         assert_eq!((gateway.len(), take_all(&account, 2).len()), (32, 16));
         drop(gateway);
-        assert!(account.names.lock().is_empty());
+        assert!(account.names.lock().0.is_empty());
+    }
+
+    #[test]
+    fn a_growing_reservation_stops_at_the_share_of_its_owner() {
+        let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
+        let account = Arc::new(Account::new(pool));
+        let grow = |owner| {
+            let mut memory = Reserved::owned_by(Arc::clone(&account), owner);
+            (1..).take_while(|mib| memory.resize(mib * MIB)).count()
+        };
+        assert_eq!((grow(Owner::Client(1)), grow(Owner::OtherBrokers)), (32, 16));
+        assert!(account.names.lock().0.is_empty());
     }
 }

@@ -1,10 +1,10 @@
-//! Charges a session's read buffer to its tenant's memory quota, while the session receives a large message or waits to queue it.
+//! Charges a session's read buffer to its tenant and its client's name, while the session receives a large message or waits to queue it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Account, Charge};
-use crate::limits::{READING_NODE_PARTS, READING_TENANT_PARTS, RELIABLE_WAIT_MS_MAX};
+use super::{Account, Charge, Owner};
+use crate::limits::{READING_NAMES_WITHOUT_ROOM, READING_NODE_PARTS, READING_TENANT_PARTS, RELIABLE_WAIT_MS_MAX};
 use crate::time::Time;
 
 /// Answer to a session that asks for memory for a large message.
@@ -19,16 +19,19 @@ pub enum Room {
     Never,
 }
 
-/// Memory of one session's read buffer, charged to its tenant.
+/// Memory of one session's read buffer.
 ///
 /// A session asks for the memory of a whole large message before it reads most of it. So each message that was begun
 /// can be finished, and memory does not fill with incomplete messages. A client may stop within a message, and its
 /// memory then stays in use as long as its session. So messages that are being read may take only a part of a node's
-/// memory, and half of a tenant's; the rest is for messages that wait to be sent. One message of each tenant may always
-/// be read.
+/// memory, and half of a tenant's; the rest is for messages that wait to be sent.
+///
+/// A name gets a further buffer only if that leaves as much free as its other buffers take. So it gets about half of the room, and its
+/// first message may have any size. Without room, [`READING_NAMES_WITHOUT_ROOM`] names of each tenant may still read one message each.
 #[derive(Debug)]
 pub struct Reading {
     account: Arc<Account>,
+    owner: Owner,
     charge: Charge,
     held: usize,
     /// Time since which there is no room for the requested buffer.
@@ -38,8 +41,8 @@ pub struct Reading {
 impl Reading {
     /// Returns an account with nothing in use.
     #[must_use]
-    pub fn new(account: Arc<Account>) -> Self {
-        Self { charge: Charge::new(Arc::clone(&account)), account, held: 0, short: None }
+    pub fn new(account: Arc<Account>, owner: Owner) -> Self {
+        Self { charge: Charge::new(Arc::clone(&account)), account, owner, held: 0, short: None }
     }
 
     /// Returns the size of the buffer, in bytes.
@@ -49,21 +52,9 @@ impl Reading {
 
     /// Asks for a buffer of `bytes` in place of the current one.
     pub fn ask(&mut self, bytes: usize, now: Time) -> Room {
-        let account = &self.account;
-        let pool = &self.account.pool;
-        let held = self.held;
-        let in_all = pool.used();
-        let most_of_all = pool.unreserved() / READING_NODE_PARTS;
-        let most = account.budget(in_all) / READING_TENANT_PARTS;
-        let fits = account.used().saturating_sub(held).saturating_add(bytes) <= most
-            && pool.usage.reading.load(Ordering::Relaxed).saturating_sub(held).saturating_add(bytes) <= most_of_all;
-        let more = |reading: usize| (fits || reading == held).then_some(reading - held + bytes);
-        if account.usage.reading.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok() {
-            pool.usage.reading.fetch_add(bytes, Ordering::Relaxed);
-            pool.usage.reading.fetch_sub(held, Ordering::Relaxed);
-            self.held = bytes;
+        if self.claim(bytes) {
             self.short = None;
-            self.charge.set_held(bytes);
+            self.charge_for(bytes);
             return Room::Given;
         }
         let since = *self.short.get_or_insert(now);
@@ -73,13 +64,39 @@ impl Reading {
     /// Notes that the buffer has shrunk to `bytes`, which is no more than was granted.
     pub fn keep(&mut self, bytes: usize) {
         self.short = None;
-        let less = self.held.saturating_sub(bytes);
-        if less > 0 {
-            self.account.usage.reading.fetch_sub(less, Ordering::Relaxed);
-            self.account.pool.usage.reading.fetch_sub(less, Ordering::Relaxed);
-            self.held -= less;
-            self.charge.set_held(self.held);
+        if bytes < self.held {
+            self.account.readers.lock().replace(self.owner, self.held, bytes);
+            self.charge_for(bytes);
         }
+    }
+
+    /// Counts a buffer of `bytes` for the owner. Returns false if it may not have one.
+    fn claim(&self, bytes: usize) -> bool {
+        let mut readers = self.account.readers.lock();
+        let further_bytes = readers.held(self.owner).saturating_sub(self.held);
+        let fits = self.free_after(bytes).is_some_and(|free_bytes| further_bytes <= free_bytes);
+        let needs_no_room = further_bytes == 0 && readers.others(self.owner) < READING_NAMES_WITHOUT_ROOM;
+        if !fits && !needs_no_room {
+            return false;
+        }
+        readers.replace(self.owner, self.held, bytes);
+        true
+    }
+
+    /// Returns the room that tenant and node have left with a buffer of `bytes`. Returns `None` if it does not fit.
+    fn free_after(&self, bytes: usize) -> Option<usize> {
+        let pool = &self.account.pool;
+        let free = |most: usize, used: usize| most.checked_sub(used.saturating_sub(self.held).saturating_add(bytes));
+        let of_tenant = free(self.account.budget(pool.used()) / READING_TENANT_PARTS, self.account.used())?;
+        let of_node = free(pool.unreserved() / READING_NODE_PARTS, pool.reading.load(Ordering::Relaxed))?;
+        Some(of_tenant.min(of_node))
+    }
+
+    fn charge_for(&mut self, bytes: usize) {
+        self.account.pool.reading.fetch_add(bytes, Ordering::Relaxed);
+        self.account.pool.reading.fetch_sub(self.held, Ordering::Relaxed);
+        self.held = bytes;
+        self.charge.set_held(bytes);
     }
 }
 
@@ -96,10 +113,15 @@ mod tests {
     use crate::quota::memory::Pool;
     use crate::quota::memory::tests::{account, charge, pool};
 
-    fn sessions(pool: &Arc<Pool>, count: usize) -> (Arc<Account>, Vec<Reading>) {
+    /// Returns a tenant with sessions of `count` names.
+    fn sessions(pool: &Arc<Pool>, count: u64) -> (Arc<Account>, Vec<Reading>) {
         let account = account(pool);
-        let sessions = (0..count).map(|_| Reading::new(Arc::clone(&account))).collect();
+        let sessions = (0..count).flat_map(|name| of_name(&account, name, 1)).collect();
         (account, sessions)
+    }
+
+    fn of_name(account: &Arc<Account>, name: u64, count: usize) -> Vec<Reading> {
+        (0..count).map(|_| Reading::new(Arc::clone(account), Owner::Client(name))).collect()
     }
 
     fn begin(sessions: &mut [Reading], steps: usize) -> usize {
@@ -127,14 +149,36 @@ mod tests {
         sessions[12].keep(9 * STEP);
         assert_eq!(account.used(), 95 * STEP, "to keep gives nothing");
         drop(sessions);
-        assert_eq!((account.used(), account.usage.reading.load(Ordering::Relaxed)), (0, 0));
-        assert_eq!((pool.used(), pool.usage.reading.load(Ordering::Relaxed)), (0, 0));
+        assert_eq!((account.used(), account.readers.lock().others(Owner::OtherBrokers)), (0, 0));
+        assert_eq!((pool.used(), pool.reading.load(Ordering::Relaxed)), (0, 0));
     }
 
     #[test]
-    fn one_message_of_a_tenant_is_always_read() {
+    fn a_name_that_stops_within_many_messages_leaves_half_of_the_room_to_its_neighbours() {
+        let pool = pool(10_000, 200);
+        let (account, mut neighbours) = sessions(&pool, 20);
+        let mut greedy = of_name(&account, 99, 25);
+        assert_eq!(begin(&mut greedy, 10), 5);
+        assert_eq!(begin(&mut neighbours, 5), 10);
+    }
+
+    #[test]
+    fn a_name_without_room_reads_one_message_and_keeps_no_neighbour_from_reading() {
         let pool = pool(1_000, 10);
-        let (account, mut sessions) = sessions(&pool, 2);
+        let (account, mut neighbours) = sessions(&pool, 2);
+        let mut greedy = of_name(&account, 99, 25);
+        assert_eq!(begin(&mut greedy, 64), 1);
+        assert_eq!(begin(&mut neighbours, 64), 1, "they take turns");
+        neighbours[0].keep(0);
+        assert_eq!(begin(&mut greedy, 64), 1, "it is the same one");
+        assert_eq!(neighbours[1].ask(64 * STEP, at(0)), Room::Given);
+    }
+
+    #[test]
+    fn one_message_of_a_name_alone_is_always_read() {
+        let pool = pool(1_000, 10);
+        let account = account(&pool);
+        let mut sessions = of_name(&account, 1, 2);
         let _full = charge(&account, 20 * STEP);
         assert_eq!(sessions[0].ask(64 * STEP, at(0)), Room::Given, "slow, but it goes on");
         assert_eq!(sessions[0].ask(65 * STEP, at(0)), Room::Given, "it is the same one");
@@ -144,19 +188,19 @@ mod tests {
     }
 
     #[test]
-    fn tenants_that_stop_within_messages_leave_the_most_of_a_node_and_one_message_to_each_other_one() {
+    fn tenants_that_stop_within_messages_leave_the_most_of_a_node_and_two_messages_to_each_other_one() {
         let pool = pool(1_250, 500);
         let mut stopped: Vec<_> = (0..10).map(|_| sessions(&pool, 100)).collect();
         let begun: usize = stopped.iter_mut().map(|(_, sessions)| begin(sessions, 10)).sum();
-        assert_eq!(begun, 25 + 9, "a quarter, most of it of the first, and one of each other one");
-        let (calm, mut reads) = sessions(&pool, 2);
-        assert_eq!((begin(&mut reads, 10), calm.room()), (1, usize::MAX));
+        assert_eq!(begun, 25 + 2 * 9, "a quarter, most of it of the first, and two of each other one");
+        let (calm, mut reads) = sessions(&pool, 3);
+        assert_eq!((begin(&mut reads, 10), calm.room()), (2, usize::MAX));
     }
 
     #[test]
     fn waiting_for_memory_ends_after_a_limit_that_restarts_when_room_is_given() {
         let pool = pool(1_000, 10);
-        let (_, mut sessions) = sessions(&pool, 2);
+        let mut sessions = of_name(&account(&pool), 1, 2);
         let [one, other] = sessions.as_mut_slice() else { panic!() };
         assert_eq!(other.ask(20 * STEP, at(0)), Room::Given);
         assert_eq!(one.ask(20 * STEP, at(0)), Room::Later);

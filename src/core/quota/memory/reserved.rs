@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Account, Pool};
+use super::{Account, Owner, Pool};
 use crate::limits::{
     LIGHT_NODE_PARTS, MEMORY_STEP_BYTES, MESSAGES_NODE_PARTS, ROUNDING_PARTS, SPARE_RESERVED_PARTS,
     TENANT_RESERVED_BYTES_MIN,
@@ -71,10 +71,11 @@ impl Account {
     }
 }
 
-/// Reserved memory of one owner. It is given back on drop.
+/// Reserved memory of one holder. It is given back on drop.
 #[derive(Debug)]
 pub struct Reserved {
     account: Arc<Account>,
+    owner: Option<Owner>,
     bytes: usize,
 }
 
@@ -82,30 +83,43 @@ impl Reserved {
     /// Returns an empty reservation.
     #[must_use]
     pub const fn new(account: Arc<Account>) -> Self {
-        Self { account, bytes: 0 }
+        Self { account, owner: None, bytes: 0 }
+    }
+
+    /// Returns an empty reservation that also counts for the share of `owner`.
+    #[must_use]
+    pub const fn owned_by(account: Arc<Account>, owner: Owner) -> Self {
+        Self { account, owner: Some(owner), bytes: 0 }
     }
 
     /// Changes the reservation to `bytes`. Returns false and changes nothing if there is no room.
     #[must_use]
     pub fn resize(&mut self, bytes: usize) -> bool {
-        if bytes > self.bytes && !self.account.reserve(bytes - self.bytes) {
-            return false;
-        }
-        self.account.release(self.bytes.saturating_sub(bytes));
-        self.bytes = bytes;
-        true
+        self.resize_beyond_share(bytes, 0)
     }
 
-    /// Returns half of the memory that the tenant may reserve now, in bytes. An owner that stays below it leaves room for sessions.
+    /// Works as [`Self::resize`] for one message, of which at most [`Self::half_of_limit`] counts. Only the owner's other memory must
+    /// be within its share, so that a client alone can send a message of any size.
+    #[must_use]
+    pub fn resize_for_message(&mut self, bytes: usize) -> bool {
+        let bytes = bytes.min(self.half_of_limit());
+        self.resize_beyond_share(bytes, bytes)
+    }
+
+    /// Returns the memory that the tenant may reserve now, in bytes.
+    pub(crate) fn limit(&self) -> usize {
+        self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN)
+    }
+
+    /// Returns half of the memory that the tenant may reserve now, in bytes. A holder that stays below it leaves room for sessions.
     pub fn half_of_limit(&self) -> usize {
-        self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN) / 2
+        self.limit() / 2
     }
 
     /// Changes the reservation to `bytes` even without room, for memory that is in use already.
     pub fn force(&mut self, bytes: usize) {
         if bytes != self.bytes && self.account.reserve_within(usize::MAX, bytes.saturating_sub(self.bytes)) {
-            self.account.release(self.bytes.saturating_sub(bytes));
-            self.bytes = bytes;
+            self.set(bytes);
         }
     }
 
@@ -115,22 +129,55 @@ impl Reserved {
     pub fn add_spare(&mut self, bytes: usize) -> bool {
         let most = self.account.reservable(bytes) / SPARE_RESERVED_PARTS;
         let fits = !self.account.pool.is_overdrawn() && self.account.reserve_within(most, bytes);
-        self.bytes += if fits { bytes } else { 0 };
+        if fits {
+            self.set(self.bytes + bytes);
+        }
         fits
     }
 
-    /// Changes the reservation to whole steps for `bytes`, so that owners of many small things rarely touch shared
+    /// Changes the reservation to whole steps for `bytes`, so that holders of many small things rarely touch shared
     /// counters. Returns false and changes nothing if there is no room.
     #[must_use]
     pub fn cover(&mut self, bytes: usize) -> bool {
         let steps = bytes.next_multiple_of(MEMORY_STEP_BYTES);
         steps == self.bytes || self.resize(steps)
     }
+
+    fn resize_beyond_share(&mut self, bytes: usize, excess_bytes: usize) -> bool {
+        if bytes <= self.bytes {
+            self.set(bytes);
+            return true;
+        }
+        let more = bytes - self.bytes;
+        if self.owner.is_some_and(|owner| !self.account.claim_for(owner, more, excess_bytes)) {
+            return false;
+        }
+        if !self.account.reserve(more) {
+            self.recount(more, 0);
+            return false;
+        }
+        self.bytes = bytes;
+        true
+    }
+
+    /// Sets the size, and gives back the rest. The caller has reserved any growth.
+    fn set(&mut self, bytes: usize) {
+        self.account.release(self.bytes.saturating_sub(bytes));
+        self.recount(self.bytes, bytes);
+        self.bytes = bytes;
+    }
+
+    /// Replaces `old` bytes of the owner by `new` ones. Most requests reserve nothing, and take no lock.
+    fn recount(&self, old: usize, new: usize) {
+        if let Some(owner) = self.owner.filter(|_| old != new) {
+            self.account.names.lock().replace(owner, old, new);
+        }
+    }
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.account.release(self.bytes);
+        self.set(0);
     }
 }
 

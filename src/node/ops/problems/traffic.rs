@@ -165,7 +165,7 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
 fn explain_no_room(facts: &Facts, tenant: &str, reason: Deny) -> &'static str {
     if reason == Deny::Memory {
         "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of memory_bytes. \
-         End some, or raise that. A device needs only one client id."
+         End some, or raise that. One client also has only a share for large messages that it has not finished. A device needs only one client id."
     } else if facts.load.tenants.iter().any(|load| load.tenant == tenant && load.sessions.max > 0) {
         "It has all sessions or subscriptions that it may have. End some, or raise its sessions_max. A device needs only one client id."
     } else {

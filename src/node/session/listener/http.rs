@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
+use glocal_core::deny::Deny;
 use glocal_core::limits::{HANDSHAKE_MS_MAX, HTTP_PIPE_BYTES, HTTP_RESERVED_BYTES};
+use glocal_core::quota::memory::Owner;
 use glocal_core::quota::rate::Admission;
 use glocal_engine::session::machine::Machine as _;
 use glocal_http::Host;
@@ -46,6 +48,8 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     stream.enlarge(false);
     stream.limit_output(HTTP_PIPE_BYTES / 2);
 
+    let owner = Owner::Client(principal.owner_hash());
+    let (refusing, client, clock) = (Arc::clone(&tenant), principal.clone(), context.clock);
     let admission = Arc::new(Admission::default());
     let machine = native(&context, principal, &place).for_http(Arc::clone(&admission));
     let config = context.config.clone();
@@ -53,6 +57,11 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let has_stalled = Arc::new(AtomicBool::new(false));
     let host = Host {
         memory: Arc::clone(tenant.memory()),
+        owner,
+        count_refusal: Arc::new(move |access| {
+            refusing.counters().deny(access, Deny::Memory);
+            refusing.note_refused(&client, Deny::Memory, false, clock.now());
+        }),
         admission,
         payload_bytes_max: context.shared.max_payload_bytes as usize,
         is_listed: Box::new(move |origin| {
