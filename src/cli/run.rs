@@ -50,6 +50,9 @@ pub(crate) struct Args {
     /// Set by the commands that leave a broker in the background.
     #[arg(long, hide = true)]
     report_ready: bool,
+    /// Set by the same commands: the file behind standard error, which the broker rotates.
+    #[arg(long, hide = true, value_name = "FILE")]
+    rotate_log: Option<PathBuf>,
 }
 
 /// Runs the command. A blocked standard error never prevents the broker from ending.
@@ -65,10 +68,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::take()?;
-    let Args { config, define, report_ready } = args;
+    let Args { config, define, report_ready, rotate_log } = args;
     let loaded = Config::load(&config, &define, config::environment())?;
     super::installation::refuse_unfinished_restore(&loaded.config.state_dir)?;
-    telemetry::start(&loaded.config);
+    telemetry::start(&loaded.config, rotate_log);
     for config::Note { warning, what } in &loaded.notes {
         if *warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }
     }

@@ -479,6 +479,8 @@ pub const LOG_LINES_MAX: usize = 8_192;
 pub const LOG_STALL_MS_MAX: u64 = 500;
 /// Longest time that a broker waits at its end for the reader of its log in all, in milliseconds.
 pub const LOG_DRAIN_MS_MAX: u64 = 5_000;
+/// Size at which a broker in the background begins a new log file, in bytes: about 80,000 lines. It keeps one older file.
+pub const LOG_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Longest field written to a log line, in bytes; the rest is cut.
 pub const LOG_FIELD_BYTES_MAX: usize = 128;
 /// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at most one.

@@ -254,3 +254,17 @@ $ glocal whoami
 ";
     shell::run(&page::steps(text).unwrap(), &built_binary()).unwrap_or_else(|failure| panic!("{failure}"));
 }
+
+#[test]
+fn a_detached_broker_rotates_its_log() {
+    let text = "```console
+$ glocal init --dir hub --no-start
+$ truncate -s 16M hub/broker.log
+$ glocal start --dir hub && glocal stop --dir hub
+$ stat -c %s hub/broker.log.1
+16777216
+$ test -s hub/broker.log
+```
+";
+    shell::run(&page::steps(text).unwrap(), &built_binary()).unwrap_or_else(|failure| panic!("{failure}"));
+}

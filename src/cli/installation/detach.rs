@@ -5,7 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -30,7 +30,8 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
     let mut log = installation.as_owner(open).with_context(|| format!("cannot write {log_name}"))?;
     let earlier_bytes = log.metadata()?.len();
 
-    broker.arg("--report-ready").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
+    broker.arg("--report-ready").arg("--rotate-log").arg(&path);
+    broker.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
     let mut child = broker.spawn().context("cannot start the broker")?;
     let mut pipe = child.stdout.take().context("the broker has no standard output")?;
     let (sender, receiver) = mpsc::sync_channel(1);
@@ -45,7 +46,13 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
     };
     if !is_ready {
         let status = child.wait()?;
-        note(text_from(&mut log, earlier_bytes)?.trim_end());
+        let mut text = text_from(&mut log, earlier_bytes)?;
+        // The start may have filled the file, and then its last lines are in a new one.
+        let mut newest = installation.as_owner(open)?;
+        if newest.metadata()?.ino() != log.metadata()?.ino() {
+            text += &text_from(&mut newest, 0)?;
+        }
+        note(text.trim_end());
         anyhow::bail!("the broker has ended during its start ({status})");
     }
     note(&format!("The broker runs in the background, and logs to {log_name}. '{stop}' stops it."));

@@ -3,7 +3,10 @@
 //! Lines pass through a bounded queue to a thread that writes them. If the reader of the log is slow or gone, lines are
 //! lost and counted. No task of the broker ever waits for the log.
 
+mod rotation;
+
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -26,7 +29,20 @@ static MARKS: AtomicU64 = AtomicU64::new(0);
 const LOOK: Duration = Duration::from_millis(2);
 
 /// Standard error, for the thread that writes the log.
-struct Output;
+struct Output {
+    /// Path of the file behind standard error, if the broker must limit its size.
+    file: Option<PathBuf>,
+}
+
+impl Output {
+    fn write_line(&self, line: &[u8]) -> io::Result<()> {
+        if let Some(file) = &self.file {
+            // After a failure the line goes to the present file, and the next line tries again.
+            let _ = rotation::rotate_standard_error(file);
+        }
+        io::stderr().write_all(line)
+    }
+}
 
 impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -36,7 +52,7 @@ impl Write for Output {
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         if line.is_empty() {
             MARKS.fetch_add(1, Ordering::Relaxed);
-        } else if io::stderr().write_all(line).is_err() {
+        } else if self.write_line(line).is_err() {
             FAILED.fetch_add(1, Ordering::Relaxed);
         }
         WRITES.fetch_add(1, Ordering::Relaxed);
@@ -49,14 +65,14 @@ impl Write for Output {
 }
 
 /// Starts the log with the configured format and level. `GLOCAL_LOG` (syntax of `tracing`) overrides the level. A second
-/// call has no effect on the log. Panics are logged, too.
-pub fn start(config: &Config) {
+/// call has no effect on the log. Panics are logged, too. If standard error is a `file` that nobody else rotates, the broker does that.
+pub fn start(config: &Config, file: Option<PathBuf>) {
     // rustls warns of each client that names an IP address as its server, as those of Mosquitto do. Any stranger could fill the log so.
     let level = config.log_level.to_string().to_lowercase();
     let default = EnvFilter::new(format!("{level},rustls::msgs=error,{}=info", crate::audit::TARGET));
     let filter = std::env::var("GLOCAL_LOG").ok().and_then(|text| EnvFilter::try_new(text).ok()).unwrap_or(default);
     let queue = NonBlockingBuilder::default().buffered_lines_limit(LOG_LINES_MAX).thread_name("log");
-    let (writer, _) = QUEUE.get_or_init(|| queue.finish(Output));
+    let (writer, _) = QUEUE.get_or_init(|| queue.finish(Output { file }));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer.clone()).with_ansi(false);
     let _ = match config.log_format {
         LogFormat::Text => builder.try_init(),

@@ -1,0 +1,60 @@
+//! Rotates the log file of a broker in the background: a full one gets the suffix `.1`, and replaces the one before it.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use glocal_core::limits::LOG_FILE_BYTES_MAX;
+use glocal_files::SECRET;
+
+/// Gives standard error a new file at `path`, if its present one is full. So the broker's final error is in the newest file, too.
+pub(super) fn rotate_standard_error(path: &Path) -> io::Result<()> {
+    if let Some(next) = rotate(io::stderr(), path)? {
+        rustix::stdio::dup2_stderr(next)?;
+    }
+    Ok(())
+}
+
+/// Returns the successor of `log`, or `None` if that still has room.
+fn rotate(log: impl AsFd, path: &Path) -> io::Result<Option<File>> {
+    // The size is not counted here, because an operator may empty the file.
+    let bytes = u64::try_from(rustix::fs::fstat(log)?.st_size).unwrap_or(0);
+    if bytes < LOG_FILE_BYTES_MAX {
+        return Ok(None);
+    }
+    let mut older = path.as_os_str().to_owned();
+    older.push(".1");
+    // An operator may have deleted the file, whose space returns only when it is closed.
+    if let Err(error) = glocal_files::rename(path, Path::new(&older))
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+    File::options().create(true).append(true).mode(SECRET).open(path).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_log_replaces_the_older_one_and_a_deleted_one_is_made_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("broker.log");
+        let sizes = || ["broker.log", "broker.log.1"].map(|name| directory.path().join(name).metadata().unwrap().len());
+        let mut log = File::create(&path).unwrap();
+        log.set_len(LOG_FILE_BYTES_MAX - 1).unwrap();
+        assert!(rotate(&log, &path).unwrap().is_none());
+        for bytes in [LOG_FILE_BYTES_MAX, LOG_FILE_BYTES_MAX + 7] {
+            log.set_len(bytes).unwrap();
+            log = rotate(&log, &path).unwrap().unwrap();
+            assert_eq!(sizes(), [0, bytes]);
+        }
+        log.set_len(LOG_FILE_BYTES_MAX).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert!(rotate(&log, &path).unwrap().is_some());
+        assert_eq!(sizes(), [0, LOG_FILE_BYTES_MAX + 7]);
+    }
+}
