@@ -21,7 +21,7 @@ use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Ledger, Resource};
 use crate::config::{Discard, limit};
-use crate::keeper::{Keeper, StreamId};
+use crate::keeper::{ConsumerId, Keeper, StreamId};
 use crate::key::Kind;
 use crate::rows::Written;
 
@@ -41,6 +41,8 @@ struct Log {
     writers: BTreeMap<AccountId, Writer>,
     /// The oldest part comes first.
     parts: VecDeque<Part>,
+    /// Consumer with which the home collects it. A search would visit all consumers of the log for each message.
+    collector: Option<ConsumerId>,
     /// Number of the running period since 1970.
     period: u64,
     /// Bytes that the log has got since its row was written.
@@ -243,9 +245,12 @@ impl Keeper {
             }
             return;
         };
-        let confirmed = self.collector_of(id).map_or(0, |collector| collector.position.looked);
+        let known = self.backlogs.logs.get(&id).and_then(|log| self.catalog.consumers.get(&log.collector?));
+        let collector = known.map(Box::as_ref).or_else(|| self.collector_of(id));
+        let (collector, confirmed) = (collector.map(|one| one.id), collector.map_or(0, |one| one.position.looked));
         let gone = confirmed.max(stream.state.first.saturating_sub(1));
         let Some(log) = self.backlogs.logs.get_mut(&id) else { return };
+        log.collector = collector;
         log.collect(gone, &mut self.ledger);
         log.age(self.clock.ns / RESERVE_PERIOD_NS, &mut self.ledger);
     }
