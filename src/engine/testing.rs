@@ -75,13 +75,18 @@ pub(crate) fn node_principal(name: &str) -> Arc<Principal> {
 
 /// Returns the state of an edge of [`EDGES`], signed by both ends.
 pub(crate) fn link_up(number: usize) -> LinkMessage {
+    link_with_cost(number, 0, 1)
+}
+
+/// Same as [`link_up`], for a revision of the edge's cost.
+pub(crate) fn link_with_cost(number: usize, revision: u32, cost: u32) -> LinkMessage {
     let (name, a, b) = EDGES[number];
     let consent = |n: usize, statement: LinkStatement| {
         let bytes = statement.signed_bytes(&head().fabric, &label(name), 1, INCARNATION);
         Consent { incarnation: INCARNATION, signature: FakeLinkCrypto::new(&node(NODES[n]), INCARNATION).sign(&bytes) }
     };
-    let ends = [consent(a, LinkStatement::Cost { revision: 0, cost: 1 }), consent(b, LinkStatement::Up)];
-    let state = LinkState::Up { epoch: 1, revision: 0, cost: 1, ends };
+    let ends = [consent(a, LinkStatement::Cost { revision, cost }), consent(b, LinkStatement::Up)];
+    let state = LinkState::Up { epoch: 1, revision, cost, ends };
     LinkMessage::Record(LinkRecord::State { edge: label(name), state })
 }
 

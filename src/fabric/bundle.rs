@@ -414,6 +414,9 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     }
     section.set_streams(tenant.streams.clone());
     section.set_mqtt(tenant.mqtt.filter(|_| tenant.streams.is_some()));
+    if tenant.streams.is_some() {
+        section.set_retained(tenant.retained);
+    }
     section.set_compression(tenant.compress);
     // The section changes with this list, and so ends at a broker that may no longer hold it.
     section.set_excluded_brokers(&plan.excluded_brokers(tenant));

@@ -153,6 +153,10 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
     changed(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
+    // The terms of stored sessions include these limits.
+    if after.mqtt().is_none() {
+        changed(lines, &format!("{tenant}: retained messages"), &before.retained(), &after.retained());
+    }
     if !after.sites().is_empty() || after.metered_edges().next().is_some() {
         let compression = |section: &Section| if section.compresses() { "on" } else { "off" };
         changed(lines, &format!("{tenant}: compression"), &compression(before), &compression(after));

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 pub use self::served::{sections_of, tenants_of};
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, MqttTerms, Site, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, MqttTerms, RetainedTerms, Site, StreamTerms};
 use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -211,6 +211,8 @@ pub struct TenantPlan {
     pub sealed_at: Vec<NodeId>,
     /// Terms on which its stores keep MQTT sessions, or `None` if all sessions are in memory.
     pub mqtt: Option<MqttTerms>,
+    /// Limits of its retained messages, which also apply if the sessions are in memory.
+    pub retained: RetainedTerms,
     /// True if its stores compress what they send each other, and metered edges the heads of its messages. `None` means yes, unless it is sealed.
     pub compress: Option<bool>,
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::MqttTerms;
+use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{
@@ -193,6 +193,11 @@ impl Home {
     /// [reopen](Self::reopen) the tenant.
     pub fn set_mqtt(&mut self, tenant: TenantKey, terms: Option<MqttTerms>) -> bool {
         self.member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
+    }
+
+    /// Sets the limits of a tenant's retained messages for the time in which its store keeps no sessions.
+    pub fn set_retained(&mut self, tenant: TenantKey, terms: RetainedTerms) {
+        self.member(tenant).into_iter().for_each(|member| member.keeper.set_retained(terms));
     }
 
     /// Says if a route leads to a site of a tenant, or with `None` to its home. By default one does. Each call with `true` makes

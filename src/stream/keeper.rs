@@ -189,8 +189,7 @@ pub(crate) struct Keeper {
     sessions: Option<Box<Sessions>>,
     ledger: Ledger,
     refusals: Refusals,
-    /// Accounting of retained messages. It is `None` unless a session store is open.
-    writers: Option<Writers>,
+    writers: Writers,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
@@ -244,7 +243,7 @@ impl Keeper {
             sessions: None,
             ledger: Ledger::default(),
             refusals: Refusals::default(),
-            writers: None,
+            writers: Writers::default(),
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),

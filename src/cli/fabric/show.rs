@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::access::bundle::{Bundle, BundleState, EdgeTerms, Home, KNOWN_EXTENSIONS, Section, Site};
+use glocal_core::access::bundle::{
+    Bundle, BundleState, EdgeTerms, Home, KNOWN_EXTENSIONS, RetainedTerms, Section, Site,
+};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::hex;
@@ -109,6 +111,9 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
         lines.push("    copies  not compressed".to_owned());
     }
     lines.extend(section.mqtt().map(|terms| format!("    MQTT    sessions {terms}")));
+    if section.mqtt().is_none() && section.retained() != RetainedTerms::default() {
+        lines.push(format!("    MQTT    retained messages have {}", section.retained()));
+    }
     for issuer in &section.issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }

@@ -51,7 +51,7 @@ pub use extensions::{
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
-pub use mqtt::MqttTerms;
+pub use mqtt::{MqttTerms, RetainedTerms};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
 pub use rules::Extent;

@@ -58,8 +58,10 @@ pub const MQTT_WARNED_SITES_MAX: usize = 8;
 pub const MQTT_LOSSY_LAG_MS_MAX: u64 = 2_000;
 /// Maximum number of topics with newly retained messages that a session remembers while it reads retained ones.
 pub const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
-/// Longest wait of a new session for an older one at another broker, in milliseconds.
+/// Longest wait of a new session for an older one at another broker, beyond the round trip, in milliseconds.
 pub const MQTT_TAKEOVER_MS_MAX: u64 = 1_000;
+/// Longest round trip that this wait allows for, in milliseconds. Clients give up on `CONNACK` after 5 to 30 s.
+pub const MQTT_TAKEOVER_ROUND_TRIP_MS_MAX: u64 = 3_000;
 /// Longest wait of a will until the edges have sent the earlier messages of its connection, in milliseconds: 250 kB at 1 Mbit/s.
 pub const MQTT_WILL_WAIT_MS_MAX: u64 = 2_000;
 /// Longest wait of a client's next connection until other brokers have its will, in milliseconds. A cut must not keep it out.

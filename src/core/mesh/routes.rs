@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use crate::limits::{BROKER_INDEXES_MAX, MISSED_MS_MAX};
+use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, MISSED_MS_MAX};
 use crate::mesh::edge::{Edge, EdgeKey};
 use crate::name::NodeId;
 use crate::time::Time;
@@ -107,6 +107,14 @@ pub struct Hop {
     pub edge: Arc<Edge>,
     /// Cost of the whole path.
     pub cost: u32,
+}
+
+impl Hop {
+    /// Returns the round-trip time of the path by its cost, in milliseconds. Metrics raise it, and a new edge lacks its part.
+    #[must_use]
+    pub fn round_trip_ms(&self) -> u64 {
+        u64::from(self.cost.saturating_sub(1)) * LINK_COST_MICROS / 1000
+    }
 }
 
 /// Next hop, with the brokers behind it that have plain subscribers.

@@ -47,24 +47,30 @@ pub struct Provenance {
     pub incarnation: u64,
     /// Monotonic time of that broker, in milliseconds. The home compares it only with that of its other requests.
     pub sent_ms: u64,
+    /// True if the message is the connection's will. Brokers of 0.8.0 neither send nor read this.
+    pub is_will: bool,
 }
 
 impl Provenance {
     /// Size of the encoding.
-    pub const BYTES: usize = 36;
+    pub const BYTES: usize = 37;
 
     /// Appends the fields in their order.
     pub fn encode_into(self, out: &mut Vec<u8>) {
         self.writer.encode_into(out);
         out.put_u64(self.incarnation);
         out.put_u64(self.sent_ms);
+        out.put_u8(if self.is_will { WILL } else { 0 });
     }
 
-    /// Reverses [`Self::encode_into`]. Returns `None` for fewer bytes.
+    /// Reverses [`Self::encode_into`]. Returns `None` if a field before the last one is missing.
     #[must_use]
     pub fn decode(mut rest: &[u8]) -> Option<Self> {
         let writer = Writer::take(&mut rest)?;
-        Some(Self { writer, incarnation: rest.try_get_u64().ok()?, sent_ms: rest.try_get_u64().ok()? })
+        let incarnation = rest.try_get_u64().ok()?;
+        let sent_ms = rest.try_get_u64().ok()?;
+        let flags = rest.try_get_u8().unwrap_or(0);
+        Some(Self { writer, incarnation, sent_ms, is_will: flags & WILL != 0 })
     }
 }
 

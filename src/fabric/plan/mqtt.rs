@@ -1,7 +1,7 @@
 //! Parses the table `mqtt` in a fabric's plan, which configures stored MQTT sessions for all tenants or for one. A key of the tenant
 //! overrides that of the plan.
 
-use glocal_core::access::bundle::MqttTerms;
+use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_settings::Reader;
 use glocal_settings::units::SECOND;
 
@@ -15,6 +15,10 @@ pub(super) struct MqttSettings {
 impl MqttSettings {
     pub(super) fn terms(self) -> Option<MqttTerms> {
         self.is_stored.then_some(self.limits)
+    }
+
+    pub(super) const fn retained(self) -> RetainedTerms {
+        self.limits.retained()
     }
 }
 

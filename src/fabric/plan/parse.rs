@@ -239,6 +239,7 @@ fn read_tenants<'a>(
         }
         let home = read_home(table, nodes);
         let (sites, brokers) = read_sites(table, nodes);
+        let mqtt = read_mqtt(table, Some(mqtt));
         let plan = TenantPlan {
             sites,
             name: table.string("name").map(|name| name.value),
@@ -246,7 +247,8 @@ fn read_tenants<'a>(
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
-            mqtt: read_mqtt(table, Some(mqtt)).terms(),
+            mqtt: mqtt.terms(),
+            retained: mqtt.retained(),
             compress: table.flag("compress"),
             ca: read_ca(table),
             sealed_at: read_sealed_at(table, nodes),

@@ -16,8 +16,10 @@ use serde_json::json;
 
 use super::gate::check_retained_publish;
 use super::publishing::directives::Directives;
+use super::publishing::headers::without;
 use super::publishing::messages::READ_AHEAD;
 use super::reading::walk::Walk;
+use super::writers::WRITER_HEADER;
 use super::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::config::{StreamConfig, literal};
 use crate::rows::{Stored, StreamRow};
@@ -59,35 +61,11 @@ impl Keeper {
         if literal(&publish.subject).is_none() || message.headers.len() > HEADERS_BYTES_MAX {
             return Err(ApiError::message_too_large().into());
         }
-        if self.sessions.is_some() {
-            check_retained_publish(&publish, &Directives::parse(&publish.headers))?;
-        }
-        if let Some(result) = self.retain_for_broker(&message, Provenance::decode(rest), request) {
-            return result;
-        }
-        let stream = self.catalog.stream_id(RETAINED_STREAM).ok();
-        if stream.is_some() && !message.payload.is_empty() {
-            return self.publish(&publish);
-        }
         check_retained_publish(&publish, &Directives::parse(&publish.headers))?;
-        if !message.payload.is_empty() {
-            let (config, filters) = retained_config()?;
-            done!(self.add_stream(config, filters, &*request.rights)?);
-            return Ok(Progress::More);
-        }
-
-        if let Some(stream) = stream {
-            // The older message of a subject is deleted only a moment after the newer one is stored.
-            done!(self.settle(stream)?);
-            if let Some(seq) = done!(self.last_of(stream, &publish.subject, true)?) {
-                self.remove(stream, seq)?;
-            }
-        }
-        self.answer(request, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
-        Ok(Progress::Done(()))
+        self.retain_for_broker(&message, Provenance::decode(rest), request)
     }
 
-    /// Creates the stream for the session store, in one step.
+    /// Creates the stream, in one step.
     pub(super) fn create_retained_stream(&mut self) -> Result<StreamId, ApiError> {
         let (config, filters) = retained_config()?;
         if self.catalog.stream_count() >= self.quota.streams as usize {
@@ -172,6 +150,8 @@ impl Keeper {
             let stored = self.message(stream, entry.seq, READ_AHEAD.min(page.unread.last - entry.seq + 1))?;
             // A message that the sender may not read must not even end a page.
             if let Ok(stored) = self.release_to_request(stored, rights) {
+                // No subscriber needs the writer, and a value of the largest size would not fit a page with it.
+                let stored = Stored { headers: without(&stored.headers, &[WRITER_HEADER]), ..stored };
                 let message = self.as_retained(&stored);
                 let fits = page.messages.len() + message.page_bytes() <= self.quota.payload_bytes as usize;
                 if !fits && !page.messages.is_empty() {

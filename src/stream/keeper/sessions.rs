@@ -77,7 +77,7 @@ pub(super) use peers::is_peer_request;
 use queues::Queues;
 pub use report::{HolderReport, Receiver, SessionReport, SessionsReport};
 use scan::{OwedValues, Scans};
-use transit::Transits;
+pub(super) use transit::Transits;
 use trim::Trimming;
 
 /// Number of a session, which is also that of its queue.
@@ -107,7 +107,6 @@ pub(super) struct Sessions {
     /// Messages that are not in all their queues yet. Every other change waits for them.
     fan_outs: VecDeque<FanOut>,
     debts: Debts,
-    transits: Transits,
     scans: BTreeMap<Number, Scans>,
     /// Scans that the rows name, until the start begins them again.
     owed: Vec<(Number, OwedValues)>,
@@ -139,7 +138,6 @@ impl Sessions {
             filters: Filters::default(),
             fan_outs: VecDeque::new(),
             debts: Debts::default(),
-            transits: Transits::default(),
             scans: BTreeMap::new(),
             owed: Vec::new(),
             ready: BTreeSet::new(),

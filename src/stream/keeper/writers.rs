@@ -1,23 +1,25 @@
-//! Charges each retained MQTT message to its writer, whichever protocol has brought it. This applies while the tenant's MQTT sessions
-//! are stored.
+//! Charges each retained MQTT message to its writer, whichever protocol has brought it, and whether or not sessions are stored.
 //!
 //! The gate names the writer in the header [`WRITER_HEADER`]. So the deletion of a message credits the one who has written it, also
 //! if another client replaces it. After a start, the messages are counted in the background.
+//!
+//! A message of an earlier release may lack the header. It is nobody's, and counts only for the limit of all.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::MqttTerms;
+use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::outcome::Room;
 
 use super::bounds::ledger::{AccountId, Ledger, Resource};
-use super::publishing::headers::raw_value;
+use super::publishing::headers::{raw_value, without};
 use super::publishing::messages::READ_AHEAD;
+use super::sessions::Transits;
 use super::state::audit::rows_of;
-use super::{Keeper, MissingRows, StepError, StreamId};
+use super::{Keeper, MissingRows, Owner, StepError, StreamId};
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
@@ -26,11 +28,24 @@ use crate::rows::{Entry, Stored};
 pub(super) const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
 
 /// State of the accounting of retained messages.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Writers {
-    terms: MqttTerms,
+    /// Terms of the open session store, also while it is taken out of the keeper.
+    pub(super) sessions: Option<MqttTerms>,
+    /// Limits without a session store.
+    terms: RetainedTerms,
     /// Sequences whose messages are not charged yet.
     uncounted: Range<u64>,
+    pub(super) transits: Transits,
+}
+
+/// Writer and size of the value that a message replaces.
+type Replaced = Option<(AccountId, u64)>;
+
+/// Limit that a retained message would exceed.
+struct Excess {
+    reason: String,
+    is_within_share: bool,
 }
 
 /// Limits of retained messages in bytes.
@@ -52,18 +67,32 @@ pub(super) fn percent_of(bytes: u64, percent: u8) -> u64 {
     bytes / 100 * u64::from(percent)
 }
 
+impl Writers {
+    /// Returns the state for a keeper that reads its rows again.
+    pub(super) fn after_reset(self) -> Self {
+        Self { sessions: None, uncounted: 0..0, ..self }
+    }
+}
+
 impl Keeper {
-    /// Begins the accounting, or gives it new terms.
-    pub(super) fn charge_writers(&mut self, terms: MqttTerms) {
+    /// Sets the limits that apply without a session store.
+    pub(crate) const fn set_retained(&mut self, terms: RetainedTerms) {
+        self.writers.terms = terms;
+    }
+
+    /// Begins to count the messages that a start has found.
+    pub(super) fn open_writers(&mut self) {
         let state = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
-        let uncounted = state.map_or(0..0, |state| state.first..state.last + 1);
-        self.writers.get_or_insert(Writers { terms, uncounted }).terms = terms;
+        self.writers.uncounted = state.map_or(0..0, |state| state.first..state.last + 1);
+        if self.has_uncounted_retained() {
+            self.agenda.wake(Owner::Sessions, self.now);
+        }
     }
 
     /// Returns true if the messages of a subject in a stream are charged to their writers.
     #[inline]
     pub(super) fn has_writers(&self, stream: StreamId, subject: &str) -> bool {
-        self.writers.is_some() && subject.starts_with(RETAINED_PREFIX) && self.is_retained_stream(stream)
+        subject.starts_with(RETAINED_PREFIX) && self.is_retained_stream(stream)
     }
 
     fn is_retained_stream(&self, stream: StreamId) -> bool {
@@ -74,14 +103,14 @@ impl Keeper {
     /// limit for a while, but they take no room from streams.
     #[inline]
     pub(super) fn queued_bytes(&self) -> u64 {
-        let Some(writers) = &self.writers else { return 0 };
-        self.ledger.total(Resource::Queued).min(percent_of(self.quota.bytes, writers.terms.queues_percent))
+        let Some(terms) = &self.writers.sessions else { return 0 };
+        self.ledger.total(Resource::Queued).min(percent_of(self.quota.bytes, terms.queues_percent))
     }
 
     pub(super) fn retained_limits(&self) -> RetainedLimits {
-        let terms = self.writers.as_ref().map_or_else(MqttTerms::default, |writers| writers.terms);
-        let all = percent_of(self.quota.bytes, terms.retained_percent);
-        RetainedLimits { all, one_writer: percent_of(all, terms.retained_agent_percent) }
+        let terms = self.writers.sessions.map_or(self.writers.terms, MqttTerms::retained);
+        let all = percent_of(self.quota.bytes, terms.percent);
+        RetainedLimits { all, one_writer: percent_of(all, terms.agent_percent) }
     }
 
     /// Checks that the writer of a message of this store's clients has room for it, if it is a retained one.
@@ -91,16 +120,38 @@ impl Keeper {
             return Ok(());
         }
         self.check_pending(message)?;
-        self.check_retained_bytes(stream, message)
+        let replaced = self.replaced_by(stream, message)?;
+        let Some(excess) = self.excess_of(stream, message, replaced)? else { return Ok(()) };
+        Err(self.refuse_writer(writer_in(&message.headers), excess.is_within_share, excess.reason).into())
     }
 
-    /// Checks the limits of retained messages for one that replaces the present value of its subject.
-    pub(super) fn check_retained_bytes(&mut self, stream: StreamId, message: &Stored) -> Result<(), StepError> {
+    /// Checks the limits of retained messages for a new value. Returns the form in which they admit it.
+    ///
+    /// Values without a writer may be above the limits, and their devices must still be able to change them. So a value that is no
+    /// larger replaces such a one in any case, and stays nobody's.
+    pub(super) fn fit_value(&mut self, stream: StreamId, message: Stored) -> Result<Stored, StepError> {
+        let replaced = self.replaced_by(stream, &message)?;
+        let Some(excess) = self.excess_of(stream, &message, replaced)? else { return Ok(message) };
         let writer = writer_in(&message.headers);
+        if let Some((AccountId::NOBODY, old_bytes)) = replaced {
+            let unowned = Stored { headers: without(&message.headers, &[WRITER_HEADER]), ..message };
+            if unowned.size() <= old_bytes {
+                return Ok(unowned);
+            }
+        }
+        Err(self.refuse_writer(writer, excess.is_within_share, excess.reason).into())
+    }
+
+    fn replaced_by(&mut self, stream: StreamId, message: &Stored) -> Result<Replaced, StepError> {
         let old_seq = self.subject(stream, &message.subject)?.newest.last().copied();
         let old = old_seq.map(|seq| self.entry(stream, seq)).transpose()?.flatten().cloned();
-        let old_writer = old.as_ref().map(|old| self.writer_of(stream, old)).transpose()?;
-        let old_bytes = old.map_or(0, |old| old.bytes);
+        old.map(|old| self.writer_of(stream, &old).map(|writer| (writer, old.bytes))).transpose()
+    }
+
+    fn excess_of(&self, stream: StreamId, message: &Stored, replaced: Replaced) -> Result<Option<Excess>, StepError> {
+        let writer = writer_in(&message.headers);
+        let old_writer = replaced.map(|(writer, _)| writer);
+        let old_bytes = replaced.map_or(0, |(_, bytes)| bytes);
         let more_in_all = message.size().saturating_sub(old_bytes);
         let more = if old_writer == Some(writer) { more_in_all } else { message.size() };
 
@@ -115,15 +166,15 @@ impl Keeper {
         } else if more_in_all > 0 && (!leaves_room || self.state(stream)?.bytes + more_in_all > all) {
             format!("all retained messages may have {all} bytes: delete some, or raise retained_percent")
         } else {
-            return Ok(());
+            return Ok(None);
         };
         let is_within_share = !exceeds_own && self.is_within_share(writer, Resource::Retained, more_in_all, all);
-        Err(self.refuse_writer(writer, is_within_share, reason).into())
+        Ok(Some(Excess { reason, is_within_share }))
     }
 
     /// At a site, checks that a retained message or a deletion has room to wait for the home. No limit may drop it later.
     pub(super) fn check_pending(&mut self, message: &Stored) -> Result<(), ApiError> {
-        if self.site().is_none() {
+        if self.site().is_none() || self.writers.sessions.is_none() {
             return Ok(());
         }
         let writer = writer_in(&message.headers);
@@ -158,8 +209,7 @@ impl Keeper {
     /// Returns the account that has paid for a stored message, if one has.
     #[inline]
     pub(super) fn payer_of(&mut self, stream: StreamId, entry: &Entry) -> Result<Option<AccountId>, StepError> {
-        let is_counted = self.writers.as_ref().is_some_and(|writers| !writers.uncounted.contains(&entry.seq));
-        if is_counted && self.has_writers(stream, &entry.subject) {
+        if self.has_writers(stream, &entry.subject) && !self.writers.uncounted.contains(&entry.seq) {
             return self.writer_of(stream, entry).map(Some);
         }
         Ok(None)
@@ -180,9 +230,8 @@ impl Keeper {
 
     /// Credits all writers, if a stream that has lost all its messages is that of the retained ones.
     pub(super) fn credit_all_writers(&mut self, stream: StreamId) {
-        let is_retained = self.is_retained_stream(stream);
-        if let Some(writers) = self.writers.as_mut().filter(|_| is_retained) {
-            writers.uncounted = 0..0;
+        if self.is_retained_stream(stream) {
+            self.writers.uncounted = 0..0;
             self.cache.visit(self.ledger.accounts().len());
             self.ledger.clear(Resource::Retained);
         }
@@ -190,32 +239,29 @@ impl Keeper {
 
     /// Charges the retained messages in a tenant's rows to a ledger that has none of them, as far as the start has counted them.
     pub(super) fn recount_writers(&self, rows: &BTreeMap<Key, Bytes>, ledger: &mut Ledger) {
-        let (Some(writers), Ok(stream)) = (&self.writers, self.catalog.stream_id(RETAINED_STREAM)) else { return };
+        let Ok(stream) = self.catalog.stream_id(RETAINED_STREAM) else { return };
         // A purge leaves rows before the first sequence for later steps.
         let first = self.state(stream).map_or(0, |state| state.first);
         let counted = rows_of(rows, Kind::Message, stream.0)
-            .filter(|(key, _)| key.a >= first && !writers.uncounted.contains(&key.a));
+            .filter(|(key, _)| key.a >= first && !self.writers.uncounted.contains(&key.a));
         for message in counted.filter_map(|(_, value)| Stored::decode(value)) {
             ledger.charge(writer_in(&message.headers), Resource::Retained, message.size());
         }
     }
 
-    /// Returns the sequences of the retained messages that the start has not counted yet.
-    pub(super) fn uncounted_retained(&self) -> Range<u64> {
-        self.writers.as_ref().map_or(0..0, |writers| writers.uncounted.clone())
+    /// Returns true if the start has not counted all retained messages yet.
+    pub(super) fn has_uncounted_retained(&self) -> bool {
+        !self.writers.uncounted.is_empty()
     }
 
     /// Charges one more of the messages that were there at the start. A damaged index ends the count.
     pub(super) fn count_retained(&mut self) -> Result<(), MissingRows> {
-        let uncounted = self.uncounted_retained();
-        let next = match self.count_first(&uncounted) {
+        let uncounted = self.writers.uncounted.clone();
+        self.writers.uncounted.start = match self.count_first(&uncounted) {
             Ok(next) => next,
             Err(StepError::Refused(_)) => uncounted.end,
             Err(StepError::Missing(range)) => return Err(MissingRows(range)),
         };
-        if let Some(writers) = &mut self.writers {
-            writers.uncounted.start = next;
-        }
         Ok(())
     }
 

@@ -223,6 +223,29 @@ async def move_out_of_a_cut(fabric):
 
 
 @case(Plan(("hub", "gate")))
+async def move_from_a_distant_broker(fabric):
+    """a device that moves to the home from a broker without a store, 0.6 s away, stays online"""
+    hub, gate = fabric.brokers
+    gate.link.round_trip_seconds = 1.2
+    # Its bridge has measured a fast link.
+    await fabric.restart(gate)
+    watcher = await hub.device(5, agent=SERVER)
+    await watcher.subscribe(STATE, 1)
+    await fabric.await_crossing(gate, hub)
+    for _ in range(3):
+        watcher.messages.clear()
+        old = await gate.device(5, "main", DEVICE, will=OFFLINE)
+        same(await old.publish(Message(STATE, b"far", 1, retain=True)), 0, "the answer of the distant broker")
+        new = await hub.device(5, "main", DEVICE, will=OFFLINE)
+        same(await new.publish(ONLINE), 0, "the answer of the home")
+        # At the first move, the home may not know the old session yet, and so has not ended it.
+        old.abort()
+        await watcher.until("the will has come", lambda: OFFLINE.payload in [one.payload for one in watcher.messages])
+        await await_value(hub, STATE, ONLINE.payload)
+        await new.leave()
+
+
+@case(Plan(("hub", "gate")))
 async def wills_without_a_store(fabric):
     """behind 1 Mbit/s, a will follows its connection's large birth with QoS 0, and precedes the next connection's greeting"""
     hub, gate = fabric.brokers
@@ -302,6 +325,7 @@ ALL = [
     owed_retained_values,
     will_on_a_full_disk,
     move_out_of_a_cut,
+    move_from_a_distant_broker,
     wills_without_a_store,
     revoked_by_serial,
     no_alert_for_qos_0,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::access::bundle::{EdgeTerms, MqttTerms, Section, Site, StreamTerms};
+use glocal_core::access::bundle::{EdgeTerms, MqttTerms, RetainedTerms, Section, Site, StreamTerms};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use toml_edit::{InlineTable, Table, Value, value};
@@ -43,7 +43,7 @@ pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Setti
     settings.insert("home", home.unwrap_or_else(|| "off".into()));
     if let Some(terms) = &section.streams {
         add_quotas(&mut settings, terms);
-        settings.insert("mqtt", mqtt_table(section.mqtt(), inherits_limits).into());
+        settings.insert("mqtt", mqtt_table(section, inherits_limits).into());
         if section.compresses() == section.is_sealed() {
             settings.insert("compress", section.compresses().into());
         }
@@ -104,16 +104,23 @@ fn add_quotas(settings: &mut Settings, terms: &StreamTerms) {
     add_number(settings, "consumers_max", terms.consumers_max, default.consumers_max);
 }
 
-fn mqtt_table(terms: Option<MqttTerms>, inherits_limits: bool) -> InlineTable {
+fn mqtt_table(section: &Section, inherits_limits: bool) -> InlineTable {
+    let terms = section.mqtt();
     let mut table = InlineTable::from_iter([("stored", terms.is_some())]);
-    if let Some(terms) = terms.filter(|terms| inherits_limits || *terms != MqttTerms::default()) {
+    let terms = terms.filter(|terms| inherits_limits || *terms != MqttTerms::default());
+    if let Some(terms) = terms {
         table.extend([
             ("session_expiry", number(terms.session_seconds)),
             ("backlog_messages", number(terms.backlog_messages)),
             ("backlog_bytes", number(terms.backlog_bytes)),
             ("queues_percent", number(terms.queues_percent)),
-            ("retained_percent", number(terms.retained_percent)),
-            ("retained_agent_percent", number(terms.retained_agent_percent)),
+        ]);
+    }
+    let retained = section.retained();
+    if terms.is_some() || inherits_limits || retained != RetainedTerms::default() {
+        table.extend([
+            ("retained_percent", number(retained.percent)),
+            ("retained_agent_percent", number(retained.agent_percent)),
         ]);
     }
     table

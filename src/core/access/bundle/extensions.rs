@@ -56,6 +56,10 @@ pub(super) const METERED_EDGES: u16 = 11;
 /// its clients.
 pub const PAUSED_SITES: u16 = 12;
 
+/// Type of the extension with the [limits of retained messages](Section::retained) of a tenant without stored sessions. It is not
+/// critical: a broker that does not know it has no such limits.
+pub(super) const RETAINED_LIMITS: u16 = 13;
+
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
     OWN_CAS,
@@ -70,6 +74,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     COMPRESSION,
     METERED_EDGES,
     PAUSED_SITES,
+    RETAINED_LIMITS,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::extensions::STORED_MQTT;
+use super::extensions::{RETAINED_LIMITS, STORED_MQTT};
 use super::{Extension, Section};
 use crate::limits::{
     MQTT_BACKLOG_BYTES_DEFAULT, MQTT_BACKLOG_MESSAGES_DEFAULT, MQTT_QUOTA_PERCENT_DEFAULT, MQTT_SESSION_SECONDS_DEFAULT,
@@ -26,6 +26,29 @@ pub struct MqttTerms {
     pub retained_percent: u8,
     /// Part of that for the retained messages of one agent.
     pub retained_agent_percent: u8,
+}
+
+/// Limits of the retained messages at each store of a tenant. They also apply without stored sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetainedTerms {
+    /// Part of the store's quota.
+    pub percent: u8,
+    /// Part of that for one agent.
+    pub agent_percent: u8,
+}
+
+impl MqttTerms {
+    /// Returns the limits of retained messages.
+    #[must_use]
+    pub const fn retained(self) -> RetainedTerms {
+        RetainedTerms { percent: self.retained_percent, agent_percent: self.retained_agent_percent }
+    }
+}
+
+impl Default for RetainedTerms {
+    fn default() -> Self {
+        MqttTerms::default().retained()
+    }
 }
 
 impl Default for MqttTerms {
@@ -68,6 +91,26 @@ impl Section {
         self.extensions.push(Extension { kind: STORED_MQTT, critical: false, bytes });
         self.extensions.sort_by_key(|extension| extension.kind);
     }
+
+    /// Returns the limits of retained messages.
+    #[must_use]
+    pub fn retained(&self) -> RetainedTerms {
+        match (self.mqtt(), self.extension(RETAINED_LIMITS)) {
+            (Some(terms), _) => terms.retained(),
+            (None, Some(&[percent, agent_percent, ..])) => RetainedTerms { percent, agent_percent },
+            (None, _) => RetainedTerms::default(),
+        }
+    }
+
+    /// Sets [`Self::retained`], after [`Self::set_mqtt`]. The defaults need no extension, so they change no section.
+    pub fn set_retained(&mut self, terms: RetainedTerms) {
+        self.extensions.retain(|extension| extension.kind != RETAINED_LIMITS);
+        if terms != self.retained() {
+            let bytes = vec![terms.percent, terms.agent_percent];
+            self.extensions.push(Extension { kind: RETAINED_LIMITS, critical: false, bytes });
+            self.extensions.sort_by_key(|extension| extension.kind);
+        }
+    }
 }
 
 impl fmt::Display for MqttTerms {
@@ -79,5 +122,11 @@ impl fmt::Display for MqttTerms {
         )?;
         write!(f, "{queues_percent} % of the quota for queues, and {retained_percent} % for retained messages, ")?;
         write!(f, "of which {} % for one client", self.retained_agent_percent)
+    }
+}
+
+impl fmt::Display for RetainedTerms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} % of the quota, of which {} % for one client", self.percent, self.agent_percent)
     }
 }

@@ -299,8 +299,13 @@ impl State {
         retained.encode_into(&mut request);
         let shared = &self.identity.shared;
         if request.len() + Provenance::BYTES <= shared.max_payload_bytes as usize {
-            let incarnation = shared.incarnation();
-            Provenance { writer: self.writer(now), incarnation, sent_ms: now.as_millis() }.encode_into(&mut request);
+            let provenance = Provenance {
+                writer: self.writer(now),
+                incarnation: shared.incarnation(),
+                sent_ms: now.as_millis(),
+                is_will: message.is_will,
+            };
+            provenance.encode_into(&mut request);
         }
         let reply = Asked::Retain(number.unwrap_or(0)).reply_subject();
         let device = self.client.device(&self.identity);

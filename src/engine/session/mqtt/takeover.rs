@@ -2,11 +2,11 @@
 //!
 //! Each session subscribes to a name below its agent's inbox, made from its client id. A new session sends a claim to each broker with
 //! such a subscription. The older session there publishes its will, ends, and answers. The new one gets its `CONNACK` after all
-//! answers, or after [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both sessions can live.
+//! answers, or after the round trip and [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both sessions can live.
 
 use glocal_core::deny::Deny;
-use glocal_core::limits::{MQTT_TAKEOVER_MS_MAX, WORK_DECISION};
-use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::limits::{MQTT_TAKEOVER_MS_MAX, MQTT_TAKEOVER_ROUND_TRIP_MS_MAX, WORK_DECISION};
+use glocal_core::mesh::routes::{BrokerIndex, Hop};
 use glocal_core::mqtt::session_name;
 use glocal_core::name::RawName;
 use glocal_core::queue::notes::Note;
@@ -47,8 +47,8 @@ impl State {
             matches!(&self.phase, Phase::Greeting(greeting) if matches!(greeting.takeover, Takeover::Unasked));
         let asked = is_unasked.then(|| self.claim(now, effects));
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
-        if let Some(brokers) = asked {
-            greeting.takeover = Takeover::Asked { brokers, until: now.plus_millis(MQTT_TAKEOVER_MS_MAX) };
+        if let Some(asked) = asked {
+            greeting.takeover = asked;
         }
         if let Takeover::Asked { brokers, until } = &greeting.takeover
             && !brokers.is_empty()
@@ -74,15 +74,20 @@ impl State {
         true
     }
 
-    /// Sends the claim. Returns the brokers that have been asked.
-    fn claim(&self, now: Time, effects: &mut Effects) -> Vec<BrokerIndex> {
+    /// Sends the claim. Returns the wait for its answers.
+    fn claim(&self, now: Time, effects: &mut Effects) -> Takeover {
         effects.batch.work.add(WORK_DECISION);
         let name = self.own_name().unwrap_or_default();
-        let Ok(name) = RawName::parse(name.as_bytes()) else { return Vec::new() };
+        let Ok(name) = RawName::parse(name.as_bytes()) else { return Takeover::Done };
         let device = self.client.device(&self.identity);
         let mut brokers = device.brokers_with_session(name);
         brokers.retain(|broker| device.tell(*broker, name, &self.takeover_message(CLAIM), now, &mut effects.batch));
-        brokers
+
+        // The will of a distant session must arrive before the first message of this one, too.
+        let table = self.client.tenant().table();
+        let hops = brokers.iter().filter_map(|broker| table.routes().hop(*broker));
+        let round_trip_ms = hops.map(Hop::round_trip_ms).max().unwrap_or(0).min(MQTT_TAKEOVER_ROUND_TRIP_MS_MAX);
+        Takeover::Asked { brokers, until: now.plus_millis(round_trip_ms + MQTT_TAKEOVER_MS_MAX) }
     }
 
     /// Tells the session that has taken this one over that it may begin.

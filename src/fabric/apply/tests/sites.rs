@@ -144,6 +144,20 @@ fn stores_compress_unless_their_tenant_is_sealed_or_switches_it_off() {
 }
 
 #[test]
+fn the_limits_of_retained_messages_reach_the_section_also_without_stored_sessions() {
+    for (keys, percent, extensions) in [
+        ("", 25, 0),
+        ("mqtt = { retained_percent = 60 }", 60, 1),
+        ("mqtt = { stored = true, retained_percent = 60 }", 60, 0),
+    ] {
+        let bundle = fabric(&format!("home = 'r/a'\n{keys}")).bundle("bundle/bundle.glocal");
+        let section = bundle.section("t").unwrap();
+        let own_extensions = section.extensions.iter().filter(|extension| extension.kind == 13).count();
+        assert_eq!((section.retained().percent, own_extensions), (percent, extensions), "{keys}");
+    }
+}
+
+#[test]
 fn a_tenant_without_stores_switches_compression_off_too() {
     assert!(!fabric("compress = false").bundle("bundle/bundle.glocal").section("t").unwrap().compresses());
 }

@@ -63,17 +63,6 @@ impl Keeper {
         }
     }
 
-    /// Adds a stream of the store itself, whose subjects need no right.
-    pub(in crate::keeper) fn add_stream(
-        &mut self,
-        config: StreamConfig,
-        filters: Vec<RawFilter>,
-        rights: &dyn Rights,
-    ) -> Result<Progress<StreamId>, StepError> {
-        done!(self.check_new_stream(&Draft::default(), &config, &filters, rights)?);
-        Ok(Progress::Done(self.insert_stream(StreamRow::new(config, self.clock.ns), filters, rights)?))
-    }
-
     /// Checks a client's new stream. Returns the agent of its mappings.
     pub(super) fn check_stream_creation(
         &mut self,

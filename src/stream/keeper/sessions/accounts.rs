@@ -75,7 +75,7 @@ impl Sessions {
             self.queues.get_mut(number).into_iter().for_each(|queue| queue.account = account);
         }
         self.charge_all(&mut keeper.ledger);
-        keeper.charge_writers(self.terms);
+        keeper.writers.sessions = Some(self.terms);
     }
 
     /// Charges everything that the sessions hold to a ledger that has none of it.

@@ -15,6 +15,7 @@ use glocal_core::time::Time;
 
 use super::Sessions;
 use super::peers::PEER_KEY;
+use super::publish::retain_for_broker;
 use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, StepError, Target};
 use crate::key::{Key, Kind};
@@ -29,9 +30,7 @@ impl Keeper {
             sessions.is_switched_off = false;
             sessions.maintenance.review();
             self.agenda.wake(Owner::Sessions, self.now);
-            if self.writers.is_some() {
-                self.charge_writers(terms);
-            }
+            self.writers.sessions = self.writers.sessions.and(Some(terms));
             return false;
         }
         let has_changed = self.sessions.is_some() != terms.is_some();
@@ -91,8 +90,9 @@ impl Keeper {
         }
     }
 
-    /// Starts the session store after its last row.
+    /// Starts the count of the retained messages and the session store, after the last row.
     pub(in crate::keeper) fn open_sessions(&mut self) {
+        self.open_writers();
         self.with_sessions(Sessions::start);
         let is_on = self.sessions.is_some();
         if !self.follow_retained(is_on) && is_on {
@@ -139,18 +139,24 @@ impl Keeper {
         self.with_sessions(|sessions, keeper| sessions.serve_peer(keeper, operation))
     }
 
-    /// Makes one step of a request to retain a message, from a broker without a session store. Returns `None` if this store has none.
+    /// Makes one step of a request to retain a message, from a broker without a session store.
     pub(in crate::keeper) fn retain_for_broker(
         &mut self,
         message: &Retained<'_>,
         provenance: Option<Provenance>,
         operation: &Operation,
-    ) -> Option<Result<Progress, StepError>> {
-        self.with_sessions(|sessions, keeper| sessions.retain_for_broker(keeper, message, provenance, operation))
+    ) -> Result<Progress, StepError> {
+        self.with_sessions(|sessions, keeper| retain_for_broker(Some(sessions), keeper, message, provenance, operation))
+            .unwrap_or_else(|| retain_for_broker(None, self, message, provenance, operation))
     }
 
     /// Makes one step of timed work, and returns the time of the next one.
     pub(in crate::keeper) fn maintain_sessions(&mut self) -> Result<Progress<Option<Time>>, StepError> {
+        // A session store counts them between its other work.
+        if self.sessions.is_none() && self.has_uncounted_retained() {
+            self.count_retained()?;
+            return Ok(Progress::More);
+        }
         let next = self.with_sessions(|sessions, keeper| sessions.work(keeper).map(|()| sessions.wakes_at(keeper)));
         Ok(Progress::Done(next.transpose()?.flatten()))
     }

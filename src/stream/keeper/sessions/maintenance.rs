@@ -145,7 +145,7 @@ impl Sessions {
             || !unreviewed.is_empty()
             || review_from.is_some()
             || *is_stopped != keeper.is_full
-            || !keeper.uncounted_retained().is_empty()
+            || keeper.has_uncounted_retained()
             || !self.trimming.uncounted.is_empty()
             || self.stale_filter(keeper).is_some()
     }
@@ -166,7 +166,7 @@ impl Sessions {
             self.change_filter(keeper, &filter, |_| {});
         } else if let Some(&number) = self.maintenance.ended.first() {
             self.dismantle(keeper, number)?;
-        } else if !keeper.uncounted_retained().is_empty() {
+        } else if keeper.has_uncounted_retained() {
             keeper.count_retained()?;
         } else if let Some(unused) = self.stale_filter(keeper) {
             self.end_unused(keeper, unused);

@@ -159,39 +159,6 @@ impl Sessions {
         self.begin_fan_out(keeper, fan_out);
     }
 
-    /// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers.
-    pub(super) fn retain_for_broker(
-        &mut self,
-        keeper: &mut Keeper,
-        retained: &Retained<'_>,
-        provenance: Option<Provenance>,
-        operation: &Operation,
-    ) -> Result<Progress, StepError> {
-        done!(self.catch_up(keeper)?);
-        let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
-        let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
-        let origin = operation.reply.as_ref().map(|to| to.origin);
-        let delay_ms =
-            origin.zip(provenance).map_or(0, |(origin, from)| self.transits.delay_ms(origin, from, keeper.now));
-        let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(1_000_000));
-        let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
-        let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
-        let agent = operation.rights.author().name();
-        let written = Message { writer: provenance.map(|from| from.writer).or(message.writer), ..message };
-        self.supersede_will(keeper, &written, agent, ns);
-        let written = tagged(written, origin.map_or(Way::Here, Way::Broker));
-        match done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent) })?) {
-            Outcome::Refused(error) => return Err(error.into()),
-            Outcome::Stale => self.plan_correction(keeper, message.name, agent),
-            Outcome::Changed | Outcome::Same => {
-                let signed = table::signed(&message, agent);
-                self.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Nobody, Audience::Silent, 0));
-            }
-        }
-        keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
-        Ok(Progress::Done(()))
-    }
-
     /// Passes on a value that a client of another protocol has written to the table.
     pub(super) fn pass_value_on(&mut self, keeper: &mut Keeper, stored: &Stored) {
         if !self.peers.is_empty() {
@@ -199,4 +166,46 @@ impl Sessions {
             self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, 0));
         }
     }
+}
+
+/// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers. `sessions` is `None` if
+/// this broker has no such store either.
+pub(super) fn retain_for_broker(
+    mut sessions: Option<&mut Sessions>,
+    keeper: &mut Keeper,
+    retained: &Retained<'_>,
+    provenance: Option<Provenance>,
+    operation: &Operation,
+) -> Result<Progress, StepError> {
+    if let Some(sessions) = &mut sessions {
+        done!(sessions.catch_up(keeper)?);
+    }
+    let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
+    let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
+    let origin = operation.reply.as_ref().map(|to| to.origin);
+    let delay_ms =
+        origin.zip(provenance).map_or(0, |(origin, from)| keeper.writers.transits.delay_ms(origin, from, keeper.now));
+    let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(1_000_000));
+    let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
+    let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
+    let agent = operation.rights.author().name();
+    let written =
+        provenance.map_or(message, |from| Message { writer: Some(from.writer), is_will: from.is_will, ..message });
+    if let Some(sessions) = &mut sessions {
+        sessions.supersede_will(keeper, &written, agent, ns);
+    }
+    let written = tagged(written, origin.map_or(Way::Here, Way::Broker));
+    let outcome = done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent) })?);
+    match (outcome, sessions) {
+        (Outcome::Refused(error), _) => return Err(error.into()),
+        (Outcome::Stale, Some(sessions)) => sessions.plan_correction(keeper, message.name, agent),
+        (Outcome::Changed | Outcome::Same, Some(sessions)) => {
+            let signed = table::signed(&message, agent);
+            sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Nobody, Audience::Silent, 0));
+        }
+        (Outcome::Changed, None) => keeper.catalog.tenant.published += u64::from(!message.payload.is_empty()),
+        (Outcome::Stale | Outcome::Same, None) => {}
+    }
+    keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
+    Ok(Progress::Done(()))
 }

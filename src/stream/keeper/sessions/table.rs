@@ -180,7 +180,11 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     let stream = match stream_of(keeper) {
         Some(stream) => stream,
         None if is_deletion => return Ok(Progress::Done(Outcome::Same)),
-        None => keeper.create_retained_stream().inspect(|_| _ = keeper.follow_retained(true))?,
+        None => {
+            let stream = keeper.create_retained_stream()?;
+            keeper.follow_retained(keeper.writers.sessions.is_some());
+            stream
+        }
     };
     let old = done!(entry_of(keeper, stream, &new.subject)?);
     let is_judged = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
@@ -200,7 +204,7 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
         keeper.remove(stream, old.seq)?;
         return Ok(Progress::Done(Outcome::Changed));
     }
-    keeper.check_retained_bytes(stream, &new)?;
+    let new = keeper.fit_value(stream, new)?;
     keeper.check_shape(stream, &Shape::of(&new), Allowance::default())?;
     let admission = Keeper::admit_retained(stream, new)?;
     keeper.append_expiring(&admission, Entry::default(), ttl)?;

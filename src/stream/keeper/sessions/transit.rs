@@ -22,7 +22,7 @@ pub(super) struct Transit {
 
 /// Estimates for the brokers without a session store, each with its incarnation.
 #[derive(Debug, Default)]
-pub(super) struct Transits(BTreeMap<BrokerIndex, (u64, Transit)>);
+pub(in crate::keeper) struct Transits(BTreeMap<BrokerIndex, (u64, Transit)>);
 
 impl Transit {
     /// Notes a message that arrives now. Returns the time by which it is late, in milliseconds.

@@ -321,6 +321,7 @@ impl Keeper {
         self.opening.get_or_insert_default().revisions = revisions;
         self.sites = old.sites;
         self.sessions = sessions;
+        self.writers = old.writers.after_reset();
         self.clock = old.clock;
         self.sources = old.sources.after_reset();
         self.gate = old.gate;

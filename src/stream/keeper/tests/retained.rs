@@ -1,8 +1,11 @@
 //! Retained messages of MQTT, and the answers that an MQTT session needs.
 
+use glocal_core::access::bundle::RetainedTerms;
+use glocal_core::mqtt::message::{Provenance, Writer};
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread, ruled_filter, ruled_name};
 
 use super::*;
+use crate::keeper::writers::WRITER_HEADER;
 
 /// Agent that may use all names but those below `secret`, as its broker's rules see them.
 struct NoSecrets;
@@ -24,7 +27,11 @@ impl Rights for NoSecrets {
 impl Home {
     /// Sends a message as the broker of an MQTT session does, and returns the payload of its one answer.
     fn ask_for_device(&mut self, subject: &str, payload: Vec<u8>) -> Bytes {
-        let reply = Some(Address { inbox: Arc::from("$MQTT.answer.c1"), origin: BrokerIndex(1), token: 2 });
+        self.ask_from(BrokerIndex(1), subject, payload)
+    }
+
+    fn ask_from(&mut self, origin: BrokerIndex, subject: &str, payload: Vec<u8>) -> Bytes {
+        let reply = Some(Address { inbox: Arc::from("$MQTT.answer.c1"), origin, token: 2 });
         let rights = Arc::clone(&self.rights);
         let operation = Operation {
             subject: subject.into(),
@@ -49,6 +56,12 @@ impl Home {
         let answer: Value = serde_json::from_slice(&self.ask_for_device(RETAIN_REQUEST, request)).unwrap();
         assert_ne!(answer["seq"].is_u64(), answer["error"].is_object(), "{answer}");
         answer["error"]["code"].as_u64().unwrap_or(0)
+    }
+
+    /// Lets an agent retain 40 values of 1,000 bytes. Returns the number that the store has taken.
+    fn fill(&mut self, agent: &'static str, stem: &str) -> usize {
+        self.rights = Arc::new(Narrow { name: agent, filter: ">", others: ">" });
+        (0..40).filter(|index| self.retain(&format!("{stem}.{index:02}"), "", &"x".repeat(1000)) == 0).count()
     }
 
     /// Returns the retained messages as `name=payload`, and the number of pages.
@@ -135,4 +148,57 @@ fn two_topics_with_the_same_message_id_are_both_retained() {
         assert_eq!(home.retain(name, "Nats-Msg-Id: 1", "x"), 0);
     }
     assert_eq!(home.retained("a.>").0, ["a.one=x", "a.two=x"]);
+}
+
+#[test]
+fn the_limits_hold_without_stored_sessions_also_after_a_start() {
+    let mut home = Home::new();
+    home.keeper.quota.bytes = 160_000;
+    assert_eq!(home.fill("greedy", "a"), 8);
+    assert!(home.publish_with("$MQTT.retained.n", "", &"x".repeat(1000))["error"].is_object());
+    home.restart();
+    home.pass(100);
+    assert_eq!([home.fill("greedy", "b"), home.fill("greedy", "a"), home.fill("press", "c")], [0, 8, 8]);
+    home.keeper.set_retained(RetainedTerms { percent: 50, agent_percent: 25 });
+    home.keeper.reset(Vec::new());
+    home.pass(100);
+    assert_eq!(home.fill("greedy", "b"), 9);
+}
+
+#[test]
+fn values_of_an_earlier_release_above_the_limits_stay_and_can_change_but_not_grow() {
+    let mut home = Home::new();
+    assert_eq!(home.fill("greedy", "a"), 40);
+    // Another name of the same length hides the header, and keeps the sizes in the index right.
+    for (_, row) in home.rows.iter_mut().filter(|(key, _)| key.kind == Kind::Message) {
+        let stored = crate::rows::Stored::decode(row).unwrap();
+        let headers = String::from_utf8_lossy(&stored.headers).replace(WRITER_HEADER, "Glocal-Mqtt-Nobody");
+        *row = crate::rows::Stored { headers: headers.into(), ..stored }.encode().into();
+    }
+    home.keeper.quota.bytes = 60_000;
+    home.restart();
+    home.pass(100);
+    assert_eq!(home.retained(">").0.len(), 40);
+    // The second round replaces values that have never had room for the header.
+    assert_eq!([home.fill("greedy", "a"), home.fill("greedy", "a"), home.fill("greedy", "b")], [40, 40, 0]);
+    assert_ne!(home.retain("a.00", "", &"x".repeat(1001)), 0);
+    (0..35).for_each(|index| assert_eq!(home.retain(&format!("a.{index:02}"), "", ""), 0));
+    assert_eq!(home.fill("press", "b"), 3);
+}
+
+#[test]
+fn a_late_will_does_not_replace_a_later_connection_without_stored_sessions() {
+    let mut home = Home::new();
+    let mut say = |broker: u32, age_ms, payload: &str| {
+        home.pass(600);
+        let mut request = Vec::new();
+        Retained { name: "state", headers: b"", payload: payload.as_bytes(), age_seconds: 0 }.encode_into(&mut request);
+        let writer = Writer { client: 1, connection: broker, age_ms };
+        Provenance { writer, incarnation: 1, sent_ms: home.millis, is_will: payload == "offline" }
+            .encode_into(&mut request);
+        home.ask_from(BrokerIndex(broker), RETAIN_REQUEST, request);
+        home.retained("state").0.concat()
+    };
+    assert_eq!([say(1, 0, "early"), say(2, 0, "online")], ["state=early", "state=online"]);
+    assert_eq!([say(1, 1200, "offline"), say(2, 1200, "offline")], ["state=online", "state=offline"]);
 }

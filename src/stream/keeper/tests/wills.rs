@@ -28,7 +28,7 @@ impl Devices {
         (devices, viewers)
     }
 
-    fn keeper(&mut self, store: usize) -> &mut Keeper {
+    pub(super) fn keeper(&mut self, store: usize) -> &mut Keeper {
         &mut self.stores.homes[store].keeper
     }
 
@@ -83,12 +83,13 @@ impl Devices {
         self.pass(100);
     }
 
-    /// Sends the request of a broker without a store, which has left at `sent_ms`.
+    /// Sends the request of a broker without a store, which has left at `sent_ms`. The payload `offline` is a will.
     fn say_at_broker(&mut self, (connection, began_ms): (u32, u64), sent_ms: u64, payload: &str) {
         let mut request = Vec::new();
         Retained { name: TOPIC, headers: b"", payload: payload.as_bytes(), age_seconds: 0 }.encode_into(&mut request);
         let writer = Writer { client: 1, connection, age_ms: sent_ms - began_ms };
-        Provenance { writer, incarnation: 1, sent_ms: sent_ms + 555_000 }.encode_into(&mut request);
+        Provenance { writer, incarnation: 1, sent_ms: sent_ms + 555_000, is_will: payload == "offline" }
+            .encode_into(&mut request);
         let operation = Operation {
             subject: RETAIN_REQUEST.into(),
             headers: Bytes::new(),
@@ -370,4 +371,16 @@ fn a_late_request_of_a_broker_without_a_store_changes_nothing_and_the_value_is_r
     devices.pass(MQTT_STALE_REPEAT_MS + 500);
     devices.assert_state(viewers, "online");
     assert_eq!(viewers.map(|viewer| devices.words(viewer)), ["online online"; 3], "it follows the live copy");
+}
+
+#[test]
+fn a_prompt_will_from_a_broker_without_a_store_does_not_replace_a_later_connection() {
+    let (mut devices, viewers) = Devices::watched();
+    let began_ms = devices.stores.homes[HOME].millis;
+    devices.say_at_broker((5, began_ms), began_ms, "early");
+    let second = devices.begin(HOME, true);
+    devices.say(second, "online");
+    devices.say_at_broker((5, began_ms), devices.stores.homes[HOME].millis, "offline");
+    devices.pass(MQTT_STALE_REPEAT_MS + 500);
+    devices.assert_state(viewers, "online");
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use glocal_core::limits::{
-    MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS,
+    LINK_COST_MICROS, MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS,
 };
 use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
@@ -221,6 +221,6 @@ fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     assert_eq!(line.got(&mut new), NONE);
     let mut late = Device::open(&mut line.nodes[A], Hello { id: "other", ..V5 });
     assert_eq!(line.got(&mut late), NONE);
-    line.pass(MQTT_TAKEOVER_MS_MAX);
+    line.pass(MQTT_TAKEOVER_MS_MAX + LINK_COST_MICROS / 1000);
     assert_eq!(line.got(&mut late), ["CONNACK 00 00"]);
 }

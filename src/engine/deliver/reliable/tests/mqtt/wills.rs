@@ -1,6 +1,6 @@
 //! The place of a will among the messages of its client, and its way into a session store.
 
-use glocal_core::limits::{MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_WAIT_MS_MAX};
+use glocal_core::limits::{LINK_COST_MICROS, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_WAIT_MS_MAX};
 use glocal_core::mqtt::message::{Message as QueuedMessage, Provenance};
 use glocal_core::mqtt::stored::{self as requests, Event, Interest, Opened, StoreState, Takers};
 
@@ -183,6 +183,27 @@ fn a_broker_without_a_store_dates_a_will_from_the_start_of_its_connection() {
     let request = line.request_at(B);
     let mut rest = &request.payload[..];
     assert_eq!(Retained::take(&mut rest).unwrap().payload, b"gone");
-    let Provenance { writer, sent_ms, .. } = Provenance::decode(rest).unwrap();
-    assert_eq!((writer.age_ms, sent_ms), (700, line.now.as_millis()));
+    let Provenance { writer, sent_ms, is_will, .. } = Provenance::decode(rest).unwrap();
+    assert_eq!((writer.age_ms, sent_ms, is_will), (700, line.now.as_millis(), true));
+    assert!(!Provenance::decode(&rest[..36]).unwrap().is_will, "release 0.8.0 sends no flags");
+}
+
+#[test]
+fn a_new_connection_waits_for_the_will_from_a_distant_broker() {
+    const ROUND_TRIP_MS: u64 = 1_200;
+    let mut line = Line::new();
+    let cost = u32::try_from(1 + ROUND_TRIP_MS * 1000 / LINK_COST_MICROS).unwrap();
+    let node = &mut line.nodes[A];
+    let message = crate::testing::link_with_cost(0, 1, cost);
+    node.driver.apply(crate::driver::Command::LinkState { edge: node.key(0), message });
+    line.nodes.iter_mut().for_each(Node::end_startup);
+    // Only a broker with a client knows the sessions of others.
+    let _watcher = line.device(A, Hello { agent: "bob", ..V5 }, &[("#", 0)]);
+    let _old = line.device(B, PRESS, &[]);
+    let mut new = Device::open(&mut line.nodes[A], PRESS);
+    assert_eq!(line.got(&mut new), NONE);
+    line.pass(ROUND_TRIP_MS);
+    assert_eq!(line.got(&mut new), NONE);
+    line.pass(MQTT_TAKEOVER_MS_MAX);
+    assert_eq!(line.got(&mut new), ["CONNACK 00 00"]);
 }
