@@ -154,6 +154,9 @@ impl Sessions {
         if !matches!(request, Request::Publish(_)) {
             done!(self.catch_up(keeper)?);
         }
+        if matches!(request, Request::Open(..) | Request::Subscribe(..)) {
+            done!(self.make_way(keeper));
+        }
         match request {
             Request::Publish(publish) => return self.publish(keeper, publish, operation),
             Request::Will(will, connection) => return Ok(self.take_will(keeper, will, *connection, operation)),

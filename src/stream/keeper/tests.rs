@@ -50,6 +50,7 @@ mod origin;
 mod overdue;
 mod packet_ids;
 mod packing;
+mod past_filters;
 mod patch;
 mod priority;
 mod push;

@@ -1,6 +1,6 @@
 //! Connects the store of MQTT sessions to the ledger: it asks for memory, and derives the accounts from the sessions.
 
-use glocal_core::limits::MQTT_STEP_ITEMS_MAX;
+use glocal_core::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 use glocal_core::outcome::Room;
 
 use super::clients::PACKET_ID_BYTES;
@@ -9,8 +9,8 @@ use super::filters::{Demand, Own, WANT_BYTES, filter_bytes};
 use super::subscriptions::bytes_of;
 use super::unused::UnusedFilter;
 use super::{Number, Sessions};
-use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
+use crate::keeper::{Keeper, Progress};
 
 /// Returns the name in the key of a session: `<region>/<agent>`, or the uid of a certificate without these.
 pub(super) fn name_in_key(key: &str) -> &str {
@@ -36,6 +36,23 @@ impl Keeper {
 }
 
 impl Sessions {
+    /// Makes one step of the work that must precede a request for memory, so that filters of the past do not refuse it.
+    ///
+    /// The subscriptions of ended sessions go first. So each peer, too, learns of their end before it must admit a new filter.
+    pub(super) fn make_way(&mut self, keeper: &mut Keeper) -> Progress {
+        if let Some(number) = self.maintenance.dismantling.pop_first() {
+            self.dismantle_client(keeper, number);
+            return Progress::More;
+        }
+        // A limit that has fallen can need more filters than one admission ends.
+        let is_over = keeper.ledger.total(Resource::Memory) > keeper.memory_bytes_max;
+        let Some(unused) = self.filters.unused.first_of_largest().filter(|_| is_over).cloned() else {
+            return Progress::Done(());
+        };
+        self.end_unused(keeper, unused);
+        Progress::More
+    }
+
     /// Returns true if an account may have more memory. Unused filters make room for it. A refusal is counted.
     pub(super) fn admit(&mut self, keeper: &mut Keeper, account: AccountId, bytes: u64) -> bool {
         // So many filters make room for the largest request. Maintenance ends the others.
@@ -43,14 +60,31 @@ impl Sessions {
             if keeper.has_memory_for(account, bytes) {
                 return true;
             }
-            let unused = &self.filters.unused;
-            let of_others = || unused.first_of_largest().filter(|_| keeper.is_short_of_memory());
-            let Some(first) = unused.first_of(account).or_else(of_others).cloned() else { break };
+            let Some(first) = self.unused_to_end(keeper, account).cloned() else { break };
             self.end_unused(keeper, first);
         }
         let is_within_share = keeper.is_within_share(account, Resource::Memory, bytes, keeper.memory_bytes_max);
         keeper.refuse_account(account, Room::SessionMemory, is_within_share);
         false
+    }
+
+    /// Returns the unused filter that gives way to an account. A name within its share keeps its own until memory is short.
+    fn unused_to_end(&self, keeper: &Keeper, account: AccountId) -> Option<&UnusedFilter> {
+        let unused = &self.filters.unused;
+        let may_lose = |payer: &AccountId| {
+            keeper.is_short_of_memory() || !keeper.is_within_share(*payer, Resource::Memory, 0, keeper.memory_bytes_max)
+        };
+        unused.first_of(account).or_else(|| unused.first_of(unused.largest_payer().filter(may_lose)?))
+    }
+
+    /// Returns true if a name could double the memory that it uses, so that it will not be refused again at once.
+    pub(super) fn has_ample_memory(&self, keeper: &Keeper, account: AccountId) -> bool {
+        let unused_bytes = self.filters.unused.count_of(account) as u64 * MQTT_STORED_FILTER_BYTES;
+        let used_bytes = keeper.ledger.held(account, Resource::Memory).saturating_sub(unused_bytes);
+        // The unused filters of other names leave a quarter free, and its own give way to the new ones.
+        let margin_bytes = (keeper.memory_bytes_max / 8).min(MQTT_PAGE_BYTES as u64);
+        let more_bytes = (used_bytes + margin_bytes).saturating_sub(unused_bytes);
+        more_bytes == 0 || keeper.has_memory_for(account, more_bytes)
     }
 
     /// Stops following the retained messages of a filter, here or at a site.

@@ -332,8 +332,11 @@ impl Sessions {
             } else {
                 keeper.ledger.credit(client.account, Resource::Memory, client.bytes());
                 self.clients.remove(&number);
+                self.maintenance.dismantling.remove(&number);
+                return;
             }
         }
+        self.maintenance.dismantling.insert(number);
     }
 
     /// Adds or removes a packet id of a session. Returns true if that has changed anything.

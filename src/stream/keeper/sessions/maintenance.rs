@@ -31,6 +31,8 @@ pub(super) struct Maintenance {
     last_receiver: Number,
     /// Sessions that have ended, and still have rows.
     pub(super) ended: BTreeSet<Number>,
+    /// Those of clients that still have subscriptions or packet ids.
+    pub(super) dismantling: BTreeSet<Number>,
     /// Filters whose holders may have changed with a start.
     pub(super) unreviewed: Vec<RawFilter>,
     /// Number from which the sessions must be compared with a new bundle.

@@ -79,8 +79,8 @@ pub(super) struct Peer {
     pub(super) digest: u64,
     /// While it sends the complete list of its filters: those in `wanted` that the list has not named yet.
     unlisted: BTreeSet<RawFilter>,
-    /// Last name for whose filter this store had no room. The peer is asked for its list when that name has room again.
-    refused_payer: Option<AccountId>,
+    /// Names for whose filters this store had no room. The peer is asked for its list when one of them has room again.
+    refused_payers: BTreeSet<AccountId>,
     /// Progress of a list of this store's filters.
     listing: Option<Listing>,
     /// True if it must be sent a digest of this store's filters, to compare with those that it knows.

@@ -64,9 +64,18 @@ impl Unused {
         self.by_payer.get(&payer)?.first()
     }
 
-    /// Returns the first filter of the payer that has most.
+    pub(super) fn count_of(&self, payer: AccountId) -> usize {
+        self.by_payer.get(&payer).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns the payer that has most filters.
+    pub(super) fn largest_payer(&self) -> Option<AccountId> {
+        self.ranking.last().map(|(_, payer)| *payer)
+    }
+
+    /// Returns the first filter of that payer.
     pub(super) fn first_of_largest(&self) -> Option<&UnusedFilter> {
-        self.first_of(self.ranking.last()?.1)
+        self.first_of(self.largest_payer()?)
     }
 
     /// Returns this store's own filter that ends first, after the time of its end.

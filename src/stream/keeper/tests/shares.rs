@@ -14,7 +14,7 @@ const QUOTA_BYTES: u64 = 400_000;
 const QUEUES_BYTES: u64 = QUOTA_BYTES / 4;
 const MEMORY_BYTES: u64 = 200_000;
 
-fn small_stores(terms: MqttTerms) -> Devices {
+pub(super) fn small_stores(terms: MqttTerms) -> Devices {
     let mut devices = Devices::new(false, terms);
     for store in [HOME, PLANT, MILL] {
         devices.stores.homes[store].keeper.quota.bytes = QUOTA_BYTES;
@@ -28,7 +28,7 @@ fn agent(name: &'static str) -> Arc<dyn Rights> {
 }
 
 impl Devices {
-    fn held(&self, store: usize, name: &str, resource: Resource) -> u64 {
+    pub(super) fn held(&self, store: usize, name: &str, resource: Resource) -> u64 {
         self.stores.homes[store].keeper.ledger.held(AccountId::of(name), resource)
     }
 

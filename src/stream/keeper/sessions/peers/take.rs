@@ -45,6 +45,7 @@ impl Sessions {
         match item {
             Item::Message(audience, _, message) => done!(self.take_message(keeper, number, entry, audience, message)?),
             Item::Want(change) => {
+                done!(self.make_way(keeper));
                 self.witness_want(keeper, number, &change.filter, change.want);
                 self.take_want(keeper, number, &change);
             }

@@ -6,7 +6,7 @@
 use std::ops::Bound;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX};
+use glocal_core::limits::MQTT_STEP_ITEMS_MAX;
 use glocal_core::name::RawFilter;
 
 use super::super::entry::{Item, Want, WantChange};
@@ -15,7 +15,7 @@ use super::super::scan::Pace;
 use super::super::{Number, Sessions};
 use super::last_values::ValuesAtSite;
 use super::wire::Entry;
-use crate::keeper::bounds::ledger::Resource;
+use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
 
 /// List of this store's demands on its way into a queue.
@@ -41,6 +41,10 @@ impl Sessions {
             return;
         }
         self.set_want(keeper, filter, demand);
+        if want <= Want::Values && self.peers.get(&number).is_some_and(|peer| !peer.refused_payers.is_empty()) {
+            // A refused filter may fit now.
+            self.ready.insert(number);
+        }
         let id = keeper.catalog.hash(filter.as_str()).low;
         if want != Want::Nothing && (is_new || needs_values) && keeper.site().is_none() && !self.has_scan(number, id) {
             self.begin_paid_scan(keeper, (number, demand.payer), id, std::slice::from_ref(filter));
@@ -60,9 +64,20 @@ impl Sessions {
         let is_admitted = self.admit(keeper, payer, bytes);
         if !is_admitted {
             keeper.count_dropped(DropReason::Interest, 1);
-            self.peers.entry(peer).and_modify(|peer| peer.refused_payer = Some(payer));
+            self.note_refused(keeper, peer, payer);
         }
         is_admitted
+    }
+
+    fn note_refused(&mut self, keeper: &mut Keeper, number: Number, payer: AccountId) {
+        let Some(payers) = self.peers.get_mut(&number).map(|peer| &mut peer.refused_payers) else { return };
+        payers.insert(payer);
+        if payers.len() > MQTT_STEP_ITEMS_MAX {
+            // The smallest names have room first, and the list that they cause names all filters.
+            keeper.cache.visit(payers.len());
+            let largest = payers.iter().copied().max_by_key(|payer| keeper.ledger.held(*payer, Resource::Memory));
+            payers.retain(|payer| Some(*payer) != largest);
+        }
     }
 
     /// At a site, ends a filter that the home follows no longer, unless it has got a subscriber again.
@@ -175,15 +190,15 @@ impl Sessions {
 
     /// Repairs what the limits have cost a peer, once there is room: its retained messages, and its refused filters.
     pub(in crate::keeper::sessions) fn make_up_for_limits(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
+        let Some(payers) = self.peers.get(&number).map(|peer| &peer.refused_payers) else { return Progress::Done(()) };
+        keeper.cache.visit(payers.len());
+        let has_room = payers.iter().any(|payer| self.has_ample_memory(keeper, *payer));
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some()) else {
             return Progress::Done(());
         };
         let is_sent = self.queues.get(number).is_some_and(|queue| queue.cursor == queue.next);
-        // A name that can double its memory will not be refused again at once.
-        let has_room = |payer: &mut _| {
-            keeper.has_memory_for(*payer, keeper.ledger.held(*payer, Resource::Memory) + MQTT_PAGE_BYTES as u64)
-        };
-        if peer.refused_payer.take_if(has_room).is_some() {
+        if has_room {
+            peer.refused_payers.clear();
             self.append_item(keeper, number, Item::AskList);
         } else if peer.values == ValuesAtSite::Lost && is_sent {
             self.resend_values(keeper, number);
