@@ -196,8 +196,7 @@ pub(crate) struct Keeper {
     measured: Option<Measured>,
     rolled: Rolled,
     refusals: Refusals,
-    /// Accounting of retained messages. It is `None` unless a session store is open.
-    writers: Option<Writers>,
+    writers: Writers,
     cache: Cache,
     ids: Ids,
     agenda: Agenda,
@@ -254,7 +253,7 @@ impl Keeper {
             measured: None,
             rolled: Rolled::default(),
             refusals: Refusals::default(),
-            writers: None,
+            writers: Writers::default(),
             cache: Cache::default(),
             ids: Ids::default(),
             agenda: Agenda::default(),

@@ -31,6 +31,8 @@ pub(super) struct Maintenance {
     last_receiver: Number,
     /// Sessions that have ended, and still have rows.
     pub(super) ended: BTreeSet<Number>,
+    /// Those of clients that still have subscriptions or packet ids.
+    pub(super) dismantling: BTreeSet<Number>,
     /// Filters whose holders may have changed with a start.
     pub(super) unreviewed: Vec<RawFilter>,
     /// Number from which the sessions must be compared with a new bundle.
@@ -145,7 +147,7 @@ impl Sessions {
             || !unreviewed.is_empty()
             || review_from.is_some()
             || *is_stopped != keeper.is_full
-            || !keeper.uncounted_retained().is_empty()
+            || keeper.has_uncounted_retained()
             || !self.trimming.uncounted.is_empty()
             || self.stale_filter(keeper).is_some()
     }
@@ -166,7 +168,7 @@ impl Sessions {
             self.change_filter(keeper, &filter, |_| {});
         } else if let Some(&number) = self.maintenance.ended.first() {
             self.dismantle(keeper, number)?;
-        } else if !keeper.uncounted_retained().is_empty() {
+        } else if keeper.has_uncounted_retained() {
             keeper.count_retained()?;
         } else if let Some(unused) = self.stale_filter(keeper) {
             self.end_unused(keeper, unused);
