@@ -85,9 +85,10 @@ printf 'name\npress\n' >"$(home_of hq)/list.csv"
 must 'a device is enrolled' on hq enrol acme/plant list.csv --out devices
 as_press() { at_site "$@" --root devices/press/root.pem --cert devices/press/agent.pem --key devices/press/agent.key; }
 must 'it leaves a schedule at the site' as_press stream put readings.plant.press tick --in 1d --site plant
-LEFT="plant/press has left the schedule .* at the site plant; 'glocal stream delete readings --message 1 --site plant --context admin'"
+LEFT="plant/press has left the schedule .* at plant; 'glocal stream delete readings --message 1 --site plant --context admin'"
 check "'enrol --replace' names it" says "$LEFT" hq enrol acme/plant list.csv --out devices --replace press
 check "'revoke' names it" says "$LEFT" hq revoke --agent acme/plant/press
+check 'also in its JSON' same "$(on hq revoke --agent acme/plant/press --json 2>/dev/null | jq -c '[.schedules_left[] | .store, .seq]')" '["plant",1]'
 check 'the command of the warning cancels it' on hq stream delete readings --message 1 --site plant --context admin --yes
 check 'and then nothing is named' is_silent_about 'has left|not checked' hq revoke --agent acme/plant/press
 

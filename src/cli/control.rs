@@ -29,6 +29,8 @@ use super::{socket, usage};
 mod release;
 mod spread;
 
+pub(crate) use spread::Spread;
+
 /// Longest wait for the brokers, without `--wait`.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);

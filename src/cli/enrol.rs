@@ -227,7 +227,9 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
         folder::prepare(&args.out)?;
         let actor = args.actor.actor()?;
         let revoked = revoke::group::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
-        if !revoke::schedules::name(&actor, tenant, &places) {
+        let left = revoke::schedules::Left::of(&actor, tenant, &places);
+        left.warn();
+        if left.is_unknown() {
             complain("note", crate::rules::SCHEDULES_STAY);
         }
         if let Some(open) = revoked.open.filter(|open| !open.is_empty()) {

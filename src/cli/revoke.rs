@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::directory::{reports, tokens};
+use glocal_controller::directory::{Changed, reports, tokens};
 use glocal_controller::names::Holder;
 use glocal_core::access::bundle::Revocation;
 use glocal_core::access::identity::LeafName;
@@ -19,10 +19,11 @@ use glocal_fabric::bundle::Revocations;
 use glocal_fabric::plan::node_name;
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::{join, some};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use self::schedules::Left;
 use super::consent::AdministratorArgs;
-use super::control::{Control, advised, tenant_id, with_tenant_id};
+use super::control::{Control, Spread, advised, tenant_id, with_tenant_id};
 use super::failure::with_hint;
 use super::input::{agrees, is_interactive};
 use super::output::{self, complain, counted};
@@ -90,19 +91,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return group::run(choice, yes || force, &consent, &common);
     }
     if let Some(agent) = agent {
-        let mut revoked = None;
-        let result = match common.actor()? {
+        return match common.actor()? {
             Actor::Operator(control) => {
                 let control = control.with(consent);
-                control.installation.as_owner(|| of_agent(&control, &agent, force, json, &mut revoked))
+                let revoked = control.installation.as_owner(|| of_agent(&control, &agent, force))?;
+                revoked.print(&common.actor()?, json)
             }
-            Actor::Administrator(options) => as_administrator(&options, &agent, force, &consent, &common, &mut revoked),
+            Actor::Administrator(options) => as_administrator(&options, &agent, force, &consent, &common),
         };
-        // The contexts are those of the user, so this must not run as the owner of the broker's files.
-        if let Some((tenant, place)) = revoked {
-            schedules::name(&common.actor()?, &tenant, &[place]);
-        }
-        return result;
     }
     if common.connect.has_context_flag() {
         return Err(usage(
@@ -152,14 +148,27 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     }
 }
 
-/// Sets `revoked` as soon as the revocation is signed, because a later step can still fail.
-fn of_agent(
-    control: &Control,
-    agent: &str,
-    force: bool,
-    json: bool,
-    revoked: &mut Option<(TenantId, NodeId)>,
-) -> anyhow::Result<ExitCode> {
+/// Result of the operator's revocation of one client.
+struct RevokedAgent {
+    tenant: TenantId,
+    place: NodeId,
+    changed: Changed,
+    spread: Spread,
+    done: Vec<String>,
+    details: Value,
+}
+
+impl RevokedAgent {
+    /// It needs the user's own contexts, so it must not run as the owner of the broker's files.
+    fn print(mut self, actor: &Actor, json: bool) -> anyhow::Result<ExitCode> {
+        let left = Left::of(actor, &self.tenant, &[self.place]);
+        left.add_to(&mut self.details);
+        left.warn();
+        self.spread.print(&self.changed, &self.done, self.details, json)
+    }
+}
+
+fn of_agent(control: &Control, agent: &str, force: bool) -> anyhow::Result<RevokedAgent> {
     let turn = control.turn()?;
     let plan = control.directory.applied()?;
     // After a restore, the rules in force can have tenants and regions that the plan lacks.
@@ -187,7 +196,6 @@ fn of_agent(
     let revocations = Revocations { of_agents: [(tenant.clone(), of_agent)].into(), ..Revocations::default() };
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
-    *revoked = Some((tenant.clone(), place.clone()));
     warn_of_open_tokens(&tokens, &name);
     let spread = control.spread(&changed)?.without_tokens_of(&tenant, &place);
     let enrolled = control.decide(|issuer| Ok(issuer.enrolled(&tenant, Some(&place))?));
@@ -204,7 +212,7 @@ fn of_agent(
         "revoked_brokers": revoked_brokers,
         "schedules_stay_in": tenant.as_str(),
     });
-    spread.print(&changed, &done, details, json)
+    Ok(RevokedAgent { tenant, place, changed, spread, done, details })
 }
 
 fn as_administrator(
@@ -213,7 +221,6 @@ fn as_administrator(
     force: bool,
     consent: &Consent,
     common: &Common,
-    revoked: &mut Option<(TenantId, NodeId)>,
 ) -> anyhow::Result<ExitCode> {
     let (wait, json) = (common.change.wait, common.json);
     let (tenant, place) = parse_agent(agent)?;
@@ -238,14 +245,13 @@ fn as_administrator(
         check_spelling(agent, tokens, Vec::new())?;
     }
     let version = tenant::revoke(options, &tenant, consent, || vec![all_of(&place)])?;
-    *revoked = Some((tenant.clone(), place.clone()));
     warn_of_open_tokens(&tokens.unwrap_or_default(), agent);
     let open = match &reporter {
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
         None => None,
     };
     let revoked_brokers = reporter.map(|reporter| reporter.revoked);
-    let document = json!({
+    let mut document = json!({
         "version": version,
         "revoked": agent,
         "enrolled_by_it": enrolled,
@@ -253,6 +259,9 @@ fn as_administrator(
         "revoked_brokers": revoked_brokers,
         "schedules_stay_in": tenant.as_str(),
     });
+    let left = Left::of(&actor, &tenant, &[place]);
+    left.add_to(&mut document);
+    left.warn();
     let code = output::print(json, &document, |out| {
         out.lines(lines(agent, &tenant, &enrolled))?;
         out.lines(may_connect(agent, revoked_brokers.as_deref().unwrap_or_default()))?;

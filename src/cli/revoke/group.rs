@@ -17,6 +17,7 @@ use glocal_fabric::safeguard::Consent;
 use serde_json::json;
 
 use super::enrolled::{self, Found};
+use super::schedules::Left;
 use super::{all_of, parse_agent, revocations_of, schedules_stay, still_connects};
 use crate::control::{Control, WaitArgs, advised, with_tenant_id};
 use crate::failure::with_hint;
@@ -157,7 +158,7 @@ pub(super) fn run(
     let open = revoked.as_ref().and_then(|revoked| revoked.open.as_deref());
     let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
     let version = revoked.as_ref().map(|revoked| revoked.version);
-    let document = json!({
+    let mut document = json!({
         "version": version,
         "revoked_clients": names,
         "deleted_tokens": ids,
@@ -165,15 +166,15 @@ pub(super) fn run(
         "unknown_enroller": found.unknown,
         "unchecked": found.gaps,
     });
+    let left = if places.is_empty() { Left::default() } else { Left::of(&actor, &group.tenant, &places) };
+    left.add_to(&mut document);
+    left.warn();
     output::print(common.json, &document, |out| {
         out.lines(ids.iter().map(|id| format!("token {id} has ended")))?;
         out.lines(names.iter().map(|name| format!("revoked {name}")))?;
         out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
         out.lines(still_connects("each of them", open.unwrap_or_default()))
     })?;
-    if revoked.is_some() {
-        super::schedules::name(&actor, &group.tenant, &places);
-    }
     require_whole(&found)?;
     version.map_or(Ok(()), |version| reach::require(wait, version, open))?;
     Ok(ExitCode::SUCCESS)

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use glocal_client::{Client, ConnectOptions};
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_core::text::shell_word;
 use glocal_enroll::Chain;
 use glocal_fabric::words::some;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::context_store::{Store, saved_options};
 use crate::output::{complain, escape};
@@ -25,29 +25,53 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// Number of schedules that get a line each.
 const NAMED_MAX: usize = 10;
 
-/// Result of the search in all stores.
+/// Result of the search.
 #[derive(Debug, Default)]
-struct Left {
-    /// Descriptions of the schedules, each with the command that cancels it.
-    schedules: Vec<String>,
+pub(crate) struct Left {
+    /// Schedules as `glocal stream schedules --json` has them, with their store and the command that cancels them. It is `None` if no store
+    /// could be asked.
+    schedules: Option<Vec<Value>>,
     unchecked_stores: Vec<String>,
 }
 
-/// Warns of each schedule of these clients, and of the stores that have not told. Returns false if it could ask no store.
-pub(crate) fn name(actor: &Actor, tenant: &TenantId, clients: &[NodeId]) -> bool {
-    let Some((options, flag)) = reader(actor, tenant) else { return false };
-    let authors = BTreeSet::from_iter(clients.iter().map(NodeId::to_string));
-    let Ok(Some(left)) = block_on(async { Ok(search(options, &authors, &flag).await) }) else { return false };
-    for schedule in left.schedules.iter().take(NAMED_MAX) {
-        complain("warning", schedule);
+impl Left {
+    /// Asks the home and the sites for the schedules of these clients.
+    pub(crate) fn of(actor: &Actor, tenant: &TenantId, clients: &[NodeId]) -> Self {
+        let Some((options, flag)) = reader(actor, tenant) else { return Self::default() };
+        let authors = BTreeSet::from_iter(clients.iter().map(NodeId::to_string));
+        block_on(async { Ok(search(options, &authors, &flag).await) }).ok().flatten().unwrap_or_default()
     }
-    if let Some(more) = left.schedules.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
-        complain("warning", &format!("{more} more remain; 'glocal stream schedules{flag}' lists those of one store"));
+
+    pub(crate) const fn is_unknown(&self) -> bool {
+        self.schedules.is_none()
     }
-    if !left.unchecked_stores.is_empty() {
-        complain("note", &format!("schedules were not checked at {}", some(left.unchecked_stores.iter())));
+
+    /// Adds the result to the JSON of a revocation.
+    pub(super) fn add_to(&self, document: &mut Value) {
+        let Some(document) = document.as_object_mut() else { return };
+        document.insert("schedules_left".to_owned(), json!(self.schedules));
+        document.insert("schedules_unchecked_at".to_owned(), json!(self.unchecked_stores));
     }
-    true
+
+    /// Warns of each schedule, and of the stores that have not told.
+    pub(crate) fn warn(&self) {
+        let schedules = self.schedules.as_deref().unwrap_or_default();
+        for schedule in schedules.iter().take(NAMED_MAX) {
+            let text = |key: &str| escape(schedule.get(key).and_then(Value::as_str).unwrap_or_default().as_bytes());
+            let [author, pattern, target, store, cancel] =
+                ["author", "schedule", "target", "store", "cancel"].map(text);
+            complain(
+                "warning",
+                &format!("{author} has left the schedule '{pattern}' for {target} at {store}; '{cancel}' cancels it"),
+            );
+        }
+        if let Some(more) = schedules.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
+            complain("warning", &format!("{more} more remain; 'glocal stream schedules' lists those of one store"));
+        }
+        if !self.unchecked_stores.is_empty() {
+            complain("note", &format!("schedules were not checked at {}", some(self.unchecked_stores.iter())));
+        }
+    }
 }
 
 /// Returns the options of a client of the tenant, and the flag that selects it for another command.
@@ -86,18 +110,18 @@ async fn search_stores(home: &Home, authors: &BTreeSet<String>, flag: &str) -> O
     let sites = Vec::from_iter(sites.iter().filter_map(|site| home.at_site(site)));
     let stores = Vec::from_iter(std::iter::once(home).chain(&sites));
     let answers = join_all(stores.iter().map(|store| search_store(store, authors, flag))).await;
-    let mut left = Left::default();
+    let (mut schedules, mut unchecked_stores) = (Vec::new(), Vec::new());
     for (store, answer) in stores.into_iter().zip(answers) {
         match answer {
-            Some(schedules) => left.schedules.extend(schedules),
-            None => left.unchecked_stores.push(store.store()),
+            Some(found) => schedules.extend(found),
+            None => unchecked_stores.push(store_name(store)),
         }
     }
-    Some(left)
+    Some(Left { schedules: Some(schedules), unchecked_stores })
 }
 
 /// Returns `None` if the store has not answered, or is of a release that names no authors.
-async fn search_store(store: &Home, authors: &BTreeSet<String>, flag: &str) -> Option<Vec<String>> {
+async fn search_store(store: &Home, authors: &BTreeSet<String>, flag: &str) -> Option<Vec<Value>> {
     let all = tokio::time::timeout(PATIENCE, schedules::list(store, None, ">")).await.ok()?.ok()?;
     let mut found = Vec::new();
     for schedule in &all {
@@ -108,11 +132,16 @@ async fn search_store(store: &Home, authors: &BTreeSet<String>, flag: &str) -> O
     Some(found)
 }
 
-fn describe(store: &Home, schedule: &Value, flag: &str) -> String {
-    let text = |key: &str| schedule.get(key).and_then(Value::as_str).unwrap_or_default().as_bytes();
-    let [author, pattern, target] = ["author", "schedule", "target"].map(|key| escape(text(key)));
+fn describe(store: &Home, schedule: &Value, flag: &str) -> Value {
+    let stream = shell_word(schedule.get("stream").and_then(Value::as_str).unwrap_or_default().as_bytes());
     let seq = schedule.get("seq").and_then(Value::as_u64).unwrap_or(0);
-    let cancel =
-        format!("glocal stream delete {} --message {seq}{}{flag}", shell_word(text("stream")), store.site_flag());
-    format!("{author} has left the schedule '{pattern}' for {target} at {}; '{cancel}' cancels it", store.store())
+    let cancel = format!("glocal stream delete {stream} --message {seq}{}{flag}", store.site_flag());
+    let mut described = schedule.as_object().cloned().unwrap_or_default();
+    described.insert("store".to_owned(), store_name(store).into());
+    described.insert("cancel".to_owned(), cancel.into());
+    described.into()
+}
+
+fn store_name(store: &Home) -> String {
+    store.site().unwrap_or(SiteName::HOME).to_owned()
 }

@@ -21,8 +21,8 @@ pub(super) fn warning<'s>(usage: &Value, streams: impl Iterator<Item = &'s Strea
     let shown =
         parts.iter().filter(|(_, bytes)| *bytes > 0).map(|(part, bytes)| format!("{} for {part}", show_size(*bytes)));
     Some(format!(
-        "the limits exceed the quota of {} by {}: {}. At the quota, logs delete messages early, and the others refuse; lower a max_bytes, \
-         or ask the operator to raise stream_bytes",
+        "the limits exceed the quota of {} by {}: {}. At the quota, streams refuse messages, but logs above half of their max_bytes \
+         delete old ones early; lower a max_bytes, or ask the operator to raise stream_bytes",
         show_size(quota_bytes),
         show_size(excess),
         Vec::from_iter(shown).join(", ")

@@ -29,7 +29,7 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     }
     let ends_schedules =
         declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.takes_schedules == Some(false));
-    if ends_schedules && usage.get("refuses_schedules") != Some(&Value::Bool(true)) {
+    if ends_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
         let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
         return Err(with_hint(
             error,

@@ -8,8 +8,14 @@ use super::problem::{Level, Problem, Step, naming};
 use crate::controller::health::Reason;
 use crate::streams::shortages::Shortage;
 
-pub(super) const QUOTA_REMEDY: &str =
-    "Purge or limit a stream, or raise stream_bytes in the plan and run 'glocal fabric apply'.";
+/// Returns the remedy for a full quota. A purge at a site would delete the messages that the home lacks.
+pub(super) const fn quota_remedy(owner: &Owner) -> &'static str {
+    if owner.site.is_some() {
+        return "Let the home collect its messages, or raise the site's stream_bytes in the plan and run 'glocal fabric apply'. \
+                A purge loses those that the home lacks.";
+    }
+    "Purge or limit a stream, or raise stream_bytes in the plan and run 'glocal fabric apply'."
+}
 
 pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     let store = &facts.store;
@@ -40,7 +46,7 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, S
     let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
     let (reason, room, remedy, step) = match refusal.room {
         Room::Quota | Room::Backlog => {
-            (Reason::QuotaFull, "Its quota", QUOTA_REMEDY, owner.command("stream list", None))
+            (Reason::QuotaFull, "Its quota", quota_remedy(owner), owner.command("stream list", None))
         }
         Room::Disk => (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk()),
         Room::Retained => {

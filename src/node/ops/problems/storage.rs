@@ -9,7 +9,7 @@ use glocal_stream::keeper::{Queue, QueueState, Storage};
 
 use super::facts::{Facts, Owner, Use};
 use super::problem::{Level, Problem, counted};
-use super::refusals::QUOTA_REMEDY;
+use super::refusals::quota_remedy;
 use crate::controller::health::Reason;
 use crate::ops::protocol::status::SiteOutlook;
 
@@ -105,8 +105,9 @@ fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
     let used = Use { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
     let (level, reason, state, effect) = if storage.is_out_of_room {
         (Level::Critical, Reason::QuotaFull, "is full", "Its streams refuse new messages.")
-    } else if storage.is_rolling {
-        let effect = "Its logs delete their oldest messages before they reach their max_bytes.";
+    } else if owner.site.is_none() && (used.used >= used.max || (storage.is_rolling && used.is_nearly_full())) {
+        let effect =
+            "Logs above half of their max_bytes delete their oldest messages early, and other streams refuse new ones.";
         (Level::Warning, Reason::QuotaLow, "is reached", effect)
     } else if used.is_nearly_full() {
         (Level::Warning, Reason::QuotaLow, "is nearly full", "Its streams refuse the messages that do not fit.")
@@ -114,8 +115,13 @@ fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
         return None;
     };
     let state = format!("the quota of {} {state}", owner.store());
-    let problem =
-        Problem::new(level, reason, state, format!("{effect} {QUOTA_REMEDY}"), owner.command("stream list", None));
+    let problem = Problem::new(
+        level,
+        reason,
+        state,
+        format!("{effect} {}", quota_remedy(owner)),
+        owner.command("stream list", None),
+    );
     Some(problem.title(format!("{} has used {} % of its storage", owner.tenant, used.percent())).tenant(&owner.tenant))
 }
 

@@ -108,7 +108,7 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
             (failure, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.ask("status"))
         }
         IncidentKind::LostPublishes => {
-            let cause = "A stream was full or not available, and these publishers had not asked for an answer.";
+            let cause = "A stream was full, was not available, or has refused a header, and these publishers had not asked for an answer.";
             (Level::Warning, Reason::Dropped, "message", "not stored".into(), cause.into(), facts.ask("status"))
         }
     };

@@ -16,7 +16,6 @@ use glocal_core::limits::{
     BACKLOG_EXCESS_FACTOR, BACKLOG_PARTS_MAX, BACKLOG_WRITERS_MAX, RESERVE_PERIOD_NS, RESERVE_PERIODS,
     RESERVE_SAVE_MS_PER_WRITER, RESERVE_SAVED_AT_ONCE_MAX,
 };
-use glocal_core::outcome::Room;
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Ledger, Resource};
@@ -292,7 +291,7 @@ impl Keeper {
         let kept_bytes = if is_by_disk { reserve_bytes_max } else { reserve_bytes.min(reserve_bytes_max) };
         let is_greedy = own_bytes > self.ledger.total(Resource::Backlog) / writers.max(1);
         if is_greedy && reserve_bytes > 0 && free_bytes < kept_bytes + bytes {
-            self.refuse_account(writer, Room::Backlog, false);
+            self.refuse_greedy(id);
             let description = format!(
                 "{own_bytes} bytes of this client wait for the home, and the rest of the site is kept for its other writers: \
                  try again when the home has collected them"

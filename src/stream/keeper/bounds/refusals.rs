@@ -3,7 +3,7 @@
 //! The check that refuses notes the cause, because only it knows if the client was within its share. The end of the operation adds the
 //! client's name. Nothing here is stored, so after a start the next refusal shows a cause again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -90,6 +90,11 @@ impl Keeper {
         self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
     }
 
+    /// Notes that a site has refused a greedy name, see [`super::backlog`].
+    pub(in crate::keeper) fn refuse_greedy(&mut self, stream: StreamId) {
+        self.refusals.note(Cause { room: Room::Backlog, is_within_share: false, stream: Some(stream) }, self.now);
+    }
+
     /// Returns true if an account, with `bytes` more, has no more than its share of a limit.
     pub(in crate::keeper) fn is_within_share(
         &self,
@@ -129,12 +134,15 @@ impl Keeper {
     /// Returns the refusals within [`PROBLEM_RECENT_MS`], and forgets earlier ones.
     pub(crate) fn survey_refusals(&mut self, now: Time) -> Vec<RefusalReport> {
         let free_bytes = self.free_bytes();
+        let streams = self.refusals.records.keys().filter_map(|cause| cause.stream);
+        let rolling =
+            BTreeSet::from_iter(streams.filter(|id| self.catalog.stream(*id).is_ok_and(|one| self.rolls(one))));
         let Self { refusals, catalog, is_full, .. } = self;
         refusals.records.retain(|_, record| now < record.at.plus_millis(PROBLEM_RECENT_MS));
         let report = |(cause, record): (&Cause, &mut Record)| {
             let idle_ms = now.micros_since(record.at) / 1000;
             let is_lasting = match cause.room {
-                Room::Quota => record.bytes > free_bytes,
+                Room::Quota => record.bytes > free_bytes && !cause.stream.is_some_and(|id| rolling.contains(&id)),
                 Room::Disk => *is_full,
                 _ => idle_ms < PROBLEM_LASTING_MS,
             };

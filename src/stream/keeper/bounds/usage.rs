@@ -225,7 +225,7 @@ impl Keeper {
             "retained_bytes": retained.map_or(0, |state| state.bytes),
             "limits": limits,
             // Earlier releases lack these features.
-            "at_sites": true, "changes": true, "refuses_schedules": true,
+            "at_sites": true, "changes": true, "schedules_key": true,
         });
         merged(json!(self.add_to(Totals::default())), further)
     }

@@ -131,7 +131,13 @@ impl Keeper {
         let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
         let info = name_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
         let info = name_ignored(info, unknown_settings::<StreamConfig>(&settings));
-        Ok(name_ignored(info, unknown_metadata(&settings, &[glocal_core::sender::SENDER_KEY, AT_SITES_KEY])))
+        Ok(name_ignored(
+            info,
+            unknown_metadata(
+                &settings,
+                &[glocal_core::sender::SENDER_KEY, AT_SITES_KEY, glocal_core::jetstream::SCHEDULES_KEY],
+            ),
+        ))
     }
 
     /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its number.

@@ -61,12 +61,14 @@ fn other_streams_let_writers_roll_up() {
 fn the_metadata_ends_new_schedules_at_the_home_and_at_the_sites() {
     let mut stores = Stores::new(false);
     let mut config = of_command_line();
+    config["name"] = "R".into();
     config["sources"] = json!([origin("R", "*")]);
     config["metadata"] = json!({ "glocal.at_sites": "true" });
     stores.create(HOME, "R", config.clone());
     for (setting, code) in [("false", json!(10188)), ("true", Value::Null)] {
         config["metadata"]["glocal.schedules"] = setting.into();
         stores.update(HOME, "R", config.clone());
+        assert_eq!(stores.ask(HOME, "STREAM.UPDATE.R", &config)["config"]["metadata"]["glocal.ignored"], Value::Null);
         stores.pass(100);
         for store in [HOME, PLANT] {
             assert_eq!(stores.send(store, "R-scheduled.1", SCHEDULE, "tick")["error"]["err_code"], code);

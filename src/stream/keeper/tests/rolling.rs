@@ -63,6 +63,11 @@ fn a_log_below_its_floor_refuses_and_loses_nothing() {
     let now = home.now().time;
     let refusals = home.keeper.survey_refusals(now);
     assert!(refusals.iter().any(|one| one.stream.as_deref() == Some("LOG") && one.is_within_share && one.is_lasting));
+
+    home.ask("STREAM.UPDATE.LOG", &json!({ "name": "LOG", "subjects": ["log"], "max_bytes": LOG_BYTES / 2 }));
+    assert!(home.takes("log", 1000));
+    let refusals = home.keeper.survey_refusals(now);
+    assert!(!refusals.iter().any(|one| one.stream.as_deref() == Some("LOG") && one.is_lasting));
 }
 
 #[test]
