@@ -192,9 +192,9 @@ fn a_broker_without_a_store_dates_a_will_from_the_start_of_its_connection() {
 fn a_new_connection_waits_for_the_will_from_a_distant_broker() {
     const ROUND_TRIP_MS: u64 = 1_200;
     let mut line = Line::new();
-    let cost = u32::try_from(1 + ROUND_TRIP_MS * 1000 / LINK_COST_MICROS).unwrap();
+    let cost = u32::try_from(ROUND_TRIP_MS * 1000 / LINK_COST_MICROS).unwrap();
     let node = &mut line.nodes[A];
-    let message = crate::testing::link_with_cost(0, 1, cost);
+    let message = crate::testing::link_with_cost(1, 1, cost);
     node.driver.apply(crate::driver::Command::LinkState { edge: node.key(0), message });
     line.nodes.iter_mut().for_each(Node::end_startup);
     // Only a broker with a client knows the sessions of others.
