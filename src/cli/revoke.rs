@@ -242,7 +242,9 @@ fn as_administrator(
         );
     }
     if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
-        check_spelling(agent, tokens, Vec::new())?;
+        // The record of a token ends long before its clients do.
+        let clients = super::clients::list(&actor, Some(tenant.as_str())).unwrap_or_default();
+        check_spelling(agent, tokens, clients.into_iter().map(|client| client.name).collect())?;
     }
     let version = tenant::revoke(options, &tenant, consent, || vec![all_of(&place)])?;
     warn_of_open_tokens(&tokens.unwrap_or_default(), agent);

@@ -107,6 +107,21 @@ fn a_new_administrator_of_a_closed_tenant_is_told_how_it_gives_itself_rules() {
 }
 
 #[test]
+fn an_administrator_revokes_a_client_whose_token_has_ended_beside_a_similar_name() {
+    let hub = Hub::start(&[]);
+    let hq = &hub.machine;
+    let enrol = |name: &str| {
+        Machine::new()
+            .ok(&["join", &hq.ok(&["token", "create", "--agent", &format!("acme/hq/{name}"), "--context", "admin"])]);
+    };
+    enrol("press-007");
+    std::fs::remove_dir_all(hq.path("state/fabric/tokens")).unwrap();
+    enrol("press-008");
+    says(hq, "revoke --agent acme/hq/press-009 --context admin", 1, "did you mean");
+    says(hq, "revoke --agent acme/hq/press-007 --context admin", 0, "revoked acme/hq/press-007");
+}
+
+#[test]
 fn a_revocation_by_enroller_outlasts_the_tokens_and_fails_for_older_records() {
     let hub = Hub::start(&[]);
     let hq = &hub.machine;

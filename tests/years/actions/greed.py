@@ -1,5 +1,6 @@
 """One greedy device and some abandoned sessions meet the example's limits, which are scaled down for that."""
 
+import itertools
 import pathlib
 import re
 import tomllib
@@ -141,8 +142,8 @@ async def flood(world, group):
     await files.apply_file(world, tenant, pathlib.Path("example.toml").read_text())
     # Other actions expect a home that is nearly empty.
     await world.eventually(lambda: messages.check(world))
-    for flags in ("", f" --site {site}"):
-        await world.do(f"on hq stream purge readings --yes --context {CONTEXT_OF[tenant]}{flags}")
+    for stream, store in itertools.product(("readings", "MQTT_retained"), ("home", site)):
+        await world.do(f"on hq stream purge {stream} --site {store} --yes --context {CONTEXT_OF[tenant]}")
     for host in (HUB, site):
         world.books.end("greed", host)
     if is_former:
