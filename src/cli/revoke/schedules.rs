@@ -11,6 +11,7 @@ use glocal_client::{Client, ConnectOptions};
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_core::text::shell_word;
 use glocal_enroll::Chain;
+use glocal_fabric::apply::now;
 use glocal_fabric::words::some;
 use serde_json::{Value, json};
 
@@ -83,7 +84,9 @@ fn reader(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> 
     let mut names = store.current().ok().flatten().into_iter().chain(store.names().unwrap_or_default());
     names.find_map(|name| {
         let options = saved_options(&name, store.load(&name).ok()?).ok()?;
-        (Chain::of(&options).ok()?.name().tenant == *tenant).then(|| (options, format!(" --context {name}")))
+        let chain = Chain::of(&options).ok()?;
+        // The broker would report an ended certificate as a critical problem.
+        (chain.name().tenant == *tenant && chain.ends() > now()).then(|| (options, format!(" --context {name}")))
     })
 }
 
