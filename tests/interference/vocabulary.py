@@ -142,7 +142,12 @@ STREAM_SETTINGS = {
     "allow_batched": [True],
     "persist_mode": ["async"],
     "template_owner": ["orders"],
-    "metadata": [{"glocal.sender": "true"}, {"glocal.ignored": "subjects"}, {"glocal.at_sites": "true"}],
+    "metadata": [
+        {"glocal.sender": "true"},
+        {"glocal.ignored": "subjects"},
+        {"glocal.at_sites": "true"},
+        {"glocal.schedules": "false"},
+    ],
 }
 CONSUMER_SETTINGS = {
     "durable_name": CONSUMER_NAMES,

@@ -43,6 +43,8 @@ const LIMITS_ELSEWHERE: &[(&str, &str)] = &[
     ("src/wire/data.rs: HEAD_BYTES_MAX", "follows from the frame's layout"),
     ("src/wire/slice.rs: OPEN_HEADER_BYTES_MAX", "follows from the slice's layout"),
     ("src/core/quota/rate.rs: TOKENS_MAX", "keeps arithmetic from overflow, above every configurable rate"),
+    ("src/stream/keeper/bounds/backlog.rs: COUNT_BYTES_MAX", "keeps sums from overflow, above every real count"),
+    ("src/cli/revoke/schedules.rs: NAMED_MAX", "length of a message, refuses nothing"),
     ("src/settings/lib.rs: SHOWN_CHARS_MAX", "width of a message, refuses nothing"),
     ("src/settings/reader.rs: LISTED_KEYS_MAX", "width of a message, refuses nothing"),
     ("src/settings/suggest.rs: SUGGEST_CHARS_MAX", "effort spent on a hint, refuses nothing"),
