@@ -26,6 +26,8 @@ STRIDE = 5
 ACK_DELAY_SECONDS = 0.03
 # A sleeping thread notices a skip within this real time.
 NAP_SECONDS = 0.045
+# A bridge in a tunnel comes up in fewer steps.
+REST_ROUNDS_MAX = 20
 # Real seconds for one second of the machines. A script has 1.
 SLOWDOWN = int(os.environ.get("YEARS_SLOWDOWN", "1"))
 
@@ -53,13 +55,22 @@ def is_running(thread):
 
 
 async def rest():
-    """Waits until each thread of the other processes in this namespace was asleep once."""
+    """Waits until the other processes in this namespace are idle.
+
+    A thread that falls asleep may have woken another, as in each step of a handshake. On a busy machine, a skip after only one look would
+    make such a handshake miss its deadline, again and again. Traffic without a pause ends the wait after some rounds.
+    """
     own = f"/proc/{os.getpid()}/"
     threads = [thread for thread in glob.glob("/proc/[0-9]*/task/*") if not thread.startswith(own)]
     deadline = time.monotonic() + PATIENCE_SECONDS
-    while threads := list(filter(is_running, threads)):
-        require(time.monotonic() < deadline, f"these threads never rest: {threads}")
-        await asyncio.sleep(0.01)
+    for _ in range(REST_ROUNDS_MAX):
+        running = list(filter(is_running, threads))
+        if not running:
+            return
+        while running:
+            require(time.monotonic() < deadline, f"these threads never rest: {running}")
+            await asyncio.sleep(0.01)
+            running = list(filter(is_running, running))
 
 
 class Clock:
