@@ -31,7 +31,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
           A fabric that was made without one gets none by default."],
         ["mqtt", "table", "`{ stored = false }`",
          "With `stored = true`, homes and sites [keep MQTT sessions on disk](MQTT.md#stored-sessions). Its other keys are \
-          [their limits](MQTT.md#limits-of-the-queues)."],
+          [their limits, and those of retained messages](MQTT.md#limits-of-the-queues)."],
     ]),
     ("region", "A place, or a group of places, with a CA of its own.", &[
         ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
