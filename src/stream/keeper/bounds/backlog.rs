@@ -121,10 +121,9 @@ impl Log {
 
     /// Credits the parts that end at a sequence or before it.
     fn collect(&mut self, seq: u64, ledger: &mut Ledger) {
-        while let Some(part) = self.parts.pop_front_if(|part| part.last_seq <= seq) {
-            for (account, bytes) in part.writers {
-                ledger.credit(account, Resource::Backlog, bytes);
-            }
+        let count = self.parts.iter().take_while(|part| part.last_seq <= seq).count();
+        for (account, bytes) in self.parts.drain(..count).flat_map(|part| part.writers) {
+            ledger.credit(account, Resource::Backlog, bytes);
         }
     }
 
