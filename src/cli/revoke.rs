@@ -159,7 +159,7 @@ struct RevokedAgent {
 }
 
 impl RevokedAgent {
-    /// It needs the user's own contexts, so it must not run as the owner of the broker's files.
+    /// Looks for schedules, and prints the result. That needs the user's contexts, which the broker's own user cannot read.
     fn print(mut self, actor: &Actor, json: bool) -> anyhow::Result<ExitCode> {
         let left = Left::of(actor, &self.tenant, &[self.place]);
         left.add_to(&mut self.details);

@@ -6,8 +6,8 @@
 //! site at most. Equal writers, or one alone, leave no reserve.
 //!
 //! Stored messages do not name their writers. So each log divides its backlog into a few *parts*, each with the bytes of each writer, and
-//! credits a part when the home has all of it. The row of the log has the counts for the next start, and is written when they have grown by
-//! an eighth. A reserve has that eighth in addition.
+//! credits a part when the home has all of it. The row of the log has the counts for the next start. It is written when it lacks an eighth
+//! of a writer's bytes. A reserve is a seventh larger than its count, which makes up for that loss after a crash.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -255,8 +255,8 @@ impl Keeper {
 
     /// Refuses a message for any stream of a site if it would take the reserve of other writers.
     ///
-    /// Otherwise returns the bytes by which it may exceed the quota. The queues of MQTT sessions grow regardless of the quota, also by the
-    /// refused messages of a greedy name. So they do not count against those whose reserve they would take.
+    /// Otherwise returns the bytes by which the message may exceed the quota. MQTT sessions also queue the refused messages of a greedy
+    /// name, and these queues would use up the reserves. So the queues do not count for a writer with a far smaller backlog.
     #[inline]
     pub(in crate::keeper) fn check_reserve(
         &mut self,

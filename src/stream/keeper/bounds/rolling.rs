@@ -35,7 +35,7 @@ impl Debt {
         self.0 > 0
     }
 
-    /// Notes a deletion, for whichever reason. Only the last one can leave a credit.
+    /// Lowers the debt by a deleted message. Credits do not add up, so a purge cannot pay for later growth.
     pub(in crate::keeper) fn pay(&mut self, bytes: u64) {
         self.0 = self.0.max(0).saturating_sub_unsigned(bytes);
     }
