@@ -2,8 +2,10 @@
 //!
 //! Keys and the start of validity stay. So all leaves and bundles stay valid under the new certificates.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_files::PUBLIC;
 
@@ -40,12 +42,15 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
 }
 
 /// Certifies the keys of all region CAs and bundle keys for five more years. The next apply signs with the new certificate.
+/// That includes those that have left the plan, because a region may come back after years.
 ///
 /// # Errors
 /// [`FileError`]. The files that were renewed before it are valid, and another call renews all.
 pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<(), FileError> {
     let epoch = History::read(directory, &[])?.epoch();
-    for (path, region) in paths(plan) {
+    let is_by_root = |path: &Path| first(&directory.join(path)).is_ok_and(|old| pki::is_signed_by(&old, root.der()));
+    let unused = unused(plan, directory)?.into_iter().filter(|(path, _)| is_by_root(path));
+    for (path, region) in paths(plan).into_iter().chain(unused) {
         let file = directory.join(path);
         let old = first(&file)?;
         // Whoever could write a file here must not get the root's signature for a key of their own.
@@ -53,7 +58,7 @@ pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<
             return Err(FileError::at(&file)("is not signed by root/root.pem"));
         }
         let params = match region {
-            Some(region) => pki::ca_params(region, false, EPOCH, now),
+            Some(region) => pki::ca_params(&region, false, EPOCH, now),
             None => pki::bundle_key_params(&plan.fabric, epoch, now),
         };
         let renewed = params.and_then(|params| pki::certify_again(params, &old, root)).map_err(FileError::at(&file))?;
@@ -62,15 +67,40 @@ pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<
     Ok(())
 }
 
-/// Returns the paths of the certificates, each with its region if it is that of a CA.
-fn paths(plan: &Plan) -> Vec<(PathBuf, Option<&glocal_core::name::Label>)> {
+/// The path of a certificate, with its region if it is that of a CA.
+type Place = (PathBuf, Option<Label>);
+
+/// Returns the places for the certificates of regions and re-signers that have left the plan. An apply would use these again if they
+/// came back. Not each place has a file.
+pub(crate) fn unused(plan: &Plan, directory: &Path) -> Result<Vec<Place>, FileError> {
+    let mut found = Vec::new();
+    for name in names_in(&directory.join("regions"))? {
+        let region = name.to_str().and_then(|name| Label::parse(name).ok());
+        found.extend(region.map(ca_of));
+    }
+    for name in names_in(&directory.join("nodes"))? {
+        found.push((Path::new("nodes").join(name).join(SIGNING_CERTIFICATE), None));
+    }
+    let used = paths(plan);
+    found.retain(|place| !used.contains(place));
+    Ok(found)
+}
+
+fn names_in(folder: &Path) -> Result<Vec<OsString>, FileError> {
+    let entries = std::fs::read_dir(folder).map_err(FileError::at(folder))?;
+    entries.map(|entry| Ok(entry.map_err(FileError::at(folder))?.file_name())).collect()
+}
+
+fn ca_of(region: Label) -> Place {
+    (format!("regions/{region}/ca.pem").into(), Some(region))
+}
+
+fn paths(plan: &Plan) -> Vec<Place> {
     let mut paths = vec![(PathBuf::from("bundle/bundle-key.pem"), None)];
     if let Some(resigner) = plan.resigner.as_ref().and_then(|resigner| plan.node(resigner)) {
         paths.push((Path::new("nodes").join(resigner.directory()).join(SIGNING_CERTIFICATE), None));
     }
-    for region in &plan.regions {
-        paths.push((format!("regions/{region}/ca.pem").into(), Some(region)));
-    }
+    paths.extend(plan.regions.iter().cloned().map(ca_of));
     paths
 }
 

@@ -27,6 +27,7 @@ pub use self::history::{Phase, Rekey, links, retired_cas, retired_roots};
 use self::history::{RETIRED_ROOTS, ROOTS, STATE, retired_cas_file};
 use self::journal::Journal;
 pub use self::journal::{complete, is_interrupted};
+use crate::authorities;
 use crate::error::ApplyError;
 use crate::files::FileError;
 use crate::key_files::{LINKS, read_certificates};
@@ -154,6 +155,8 @@ fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(
     let current = retired.split_off(retired.len().saturating_sub(1));
     journal.certificates(RETIRED_ROOTS, &retired);
     list_roots(directory, &retired, &current, journal);
+    // A region that has left in the overlap gets a new CA if it comes back.
+    delete_unused_keys(plan, directory, journal)?;
 
     let is_by_new_root = |der: &CertificateDer<'_>| current.iter().any(|root| pki::is_signed_by(der, root));
     for [file, _] in bundle_key_files(plan) {
@@ -187,17 +190,9 @@ fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[Certi
 
 /// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came back.
 fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), FileError> {
-    let mut used: Vec<_> = plan.regions.iter().map(ca_file).collect();
-    used.extend(bundle_key_files(plan).into_iter().map(|[certificate, _]| certificate));
-    for (parent, name) in [("regions", "ca.pem"), ("nodes", SIGNING_CERTIFICATE)] {
-        let folder = directory.join(parent);
-        for entry in std::fs::read_dir(&folder).map_err(FileError::at(&folder))? {
-            let file = Path::new(parent).join(entry.map_err(FileError::at(&folder))?.file_name()).join(name);
-            if !used.contains(&file) {
-                journal.delete(file.with_extension("key"));
-                journal.delete(file);
-            }
-        }
+    for (file, _) in authorities::unused(plan, directory)? {
+        journal.delete(file.with_extension("key"));
+        journal.delete(file);
     }
     Ok(())
 }

@@ -221,7 +221,7 @@ class Books:
             "ending key": any(key.is_ending(now) for key in keys),
             "ended key": any(now > key.ends for key in keys),
             "removed store": any(site == host for _, site in self.storeless),
-            "ending authority": host == HUB and now > self.notice_of(self.authorities_end),
+            "ending authority": host == HUB and now > self.notice_of(min(self.authorities_end, self.root_ends)),
         }
         return {fault.kind for fault in self.faults_at(host)} | {cause for cause, holds in conditions.items() if holds}
 

@@ -180,6 +180,25 @@ fn renewed_authorities_keep_all_certificates_valid() {
 }
 
 #[test]
+fn the_authority_of_a_removed_region_is_renewed_for_its_return() {
+    let fabric = Fabric::new();
+    let directory = fabric.directory.path("");
+    let open = || fabric.edit(|draft| draft.add_broker(&broker("south/b1", "south.example"), &[], None).unwrap());
+    let end_of_ca = || {
+        let all = authorities::list(&fabric.directory.applied().unwrap(), &directory).unwrap();
+        all.into_iter().find(|one| one.path.starts_with("regions/south")).unwrap().ends
+    };
+    open().unwrap();
+    let before = end_of_ca();
+    fabric.edit(|draft| draft.remove_region(&label("south")).unwrap()).unwrap();
+
+    let (root, _) = open_ca(&directory.join("root/root.pem"), &directory.join("root/root.key")).unwrap();
+    authorities::renew(&fabric.directory.applied().unwrap(), &directory, &root, UnixTime(now().0 + 400 * DAY)).unwrap();
+    open().unwrap();
+    assert!(end_of_ca().0 >= before.0 + 400 * DAY);
+}
+
+#[test]
 fn a_certificate_from_a_clock_that_was_ahead_is_renewed_unless_its_name_is_revoked() {
     let fabric = Fabric::new();
     let own = key();

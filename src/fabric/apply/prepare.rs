@@ -42,6 +42,9 @@ mod signing;
 /// Remedy for an old certificate that the root has signed.
 const RENEWAL_BY_ROOT: &str = "move it away and apply, which needs root/root.key";
 
+const RENEWAL_OF_ENDED: &str =
+    "; run 'glocal fabric renew-ca' with the root key. In a fabric without a controller, move the file away and apply";
+
 pub(super) struct Prepared {
     pub(super) items: Vec<Item>,
     pub(super) applied: Applied,
@@ -514,7 +517,8 @@ fn check_authority(
         return Err("is not signed by root/root.pem".to_owned());
     }
     if certificate.validity().not_after.timestamp() < now.0 {
-        return Err("has expired".to_owned());
+        let remedy = if der == parent { "" } else { RENEWAL_OF_ENDED };
+        return Err(format!("has expired{remedy}"));
     }
     Ok(())
 }
