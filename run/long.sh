@@ -51,6 +51,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              reaches 100 of them in time (run/bench/definitions.sh). The first screen of the status and of the page names each of 100 sites
              that is cut off or full (run/tests/status_test.sh). A site on a small disk refuses nothing (run/tests/room_test.sh; 30 min in
              all, needs root)
+  hundred    prints what one site pays for 9 and for 99 others, and fails unless all settle after a kill of their hub
+             (run/bench/hundred.sh; 20 min, needs root)
   forward    'glocal forward' loses, repeats and reorders nothing in five rounds of cuts and kills, and keeps its other promises
              (run/tests/forward_test.sh). Its rate, delay and memory keep their bounds (run/bench/forward.sh; 15 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
@@ -106,7 +108,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join years firewall recovery turns power flips cost kills cell sites forward mqtt devices usage sessions judge
+PARTS=(release clients upgrade failover links cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
     migrate timing modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
@@ -419,6 +421,9 @@ part_models() {
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
+
+# shellcheck disable=SC2329
+part_hundred() { prepare jq ip namespaces mosquitto && MESH_BIN=$MESH_BIN run/bench/hundred.sh; }
 
 # shellcheck disable=SC2329
 part_http() { prepare python curl jq && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/http_test.sh --long; }

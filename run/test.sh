@@ -202,7 +202,7 @@ declare -A NEEDS=(
     [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
     [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python [years_test]='python ip own_namespaces'
-    [tenant_file_test]='jq ip namespaces' [room_test]='jq own_namespaces'
+    [tenant_file_test]='jq ip namespaces' [room_test]='jq own_namespaces' [stolen_site_test]=jq
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.
@@ -246,6 +246,7 @@ scripts() {
     done
     start_if_possible 'python jq ip namespaces tun' run/bench/links.sh --short
     start_if_possible jq run/bench/definitions.sh --sites 2
+    if $COMPLETE; then start_if_possible 'jq ip namespaces mosquitto' run/bench/hundred.sh --short; fi
     finish_jobs
 }
 

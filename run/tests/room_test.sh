@@ -41,7 +41,6 @@ mkdir "$(state_of b1)"
 mount -t tmpfs -o size=80m,mode=700 none "$(state_of b1)"
 trap 'umount --lazy "$(state_of b1)"; end_hosts' EXIT
 
-at_site() { on hq "$@" --server "127.0.0.1:$(node_key b1 broker_port)"; }
 says() { on "${@:2}" 2>&1 | tee /dev/stderr | grep -E -- "$1" >/dev/null; }
 is_silent_about() { on "${@:2}" >"$MESH_DIR/run/said" 2>&1 && finds_none -E -- "$1" "$MESH_DIR/run/said"; }
 home_has() { same "$(on hq stream info readings --json | jq .state.last_seq)" "$1"; }
@@ -66,7 +65,7 @@ send_rounds() {
     local round reading
     reading=$(printf "%0${READING_BYTES}d" 0)
     for ((round = 1; round <= ROUNDS; round++)); do
-        { yes "$reading" || true; } | head -n "$ROUND_READINGS" | at_site stream put readings.plant.press --lines >/dev/null || return 1
+        { yes "$reading" || true; } | head -n "$ROUND_READINGS" | on gateway stream put readings.plant.press --lines >/dev/null || return 1
         SENT=$((SENT + ROUND_READINGS))
         eventually 60 home_has "$SENT" || return 1
         note_peaks
@@ -83,7 +82,7 @@ check "'stream usage' shows the limit of the queues" says '^queued_bytes.0 B of 
 
 printf 'name\npress\n' >"$(home_of hq)/list.csv"
 must 'a device is enrolled' on hq enrol acme/plant list.csv --out devices
-as_press() { at_site "$@" --root devices/press/root.pem --cert devices/press/agent.pem --key devices/press/agent.key; }
+as_press() { on hq "$@" --server "127.0.0.1:$(node_key b1 broker_port)" --root devices/press/root.pem --cert devices/press/agent.pem --key devices/press/agent.key; }
 must 'it leaves a schedule at the site' as_press stream put readings.plant.press tick --in 1d --site plant
 LEFT="plant/press has left the schedule .* at plant; 'glocal stream delete readings --message 1 --site plant --context admin'"
 check "'enrol --replace' names it" says "$LEFT" hq enrol acme/plant list.csv --out devices --replace press
@@ -95,8 +94,13 @@ check 'and then nothing is named' is_silent_about 'has left|not checked' hq revo
 on hq tenant example >"$FILE"
 check 'the present example applies without that warning' is_silent_about 'exceed' hq tenant apply "$FILE" --yes --wait
 check 'and leaves no difference' on hq tenant diff "$FILE"
+for access in read write; do
+    printf '[[rule]]\nregion = "plant"\nagent = "gateway"\neffect = "allow"\naccess = "%s"\nfilter = ">"\n' "$access" >>"$FILE"
+done
+must 'a program at the site gets rights' on hq tenant apply "$FILE" --wait
+must 'it joins' join_agent acme/plant/gateway gateway
 check 'the home refuses a schedule' fails_with 'schedules is disabled' on hq stream put readings.hq.admin tick --in 1d
-check 'and so does the site' fails_with 'schedules is disabled' at_site stream put readings.hq.admin tick --in 1d --site plant
+check 'and so does the site' fails_with 'schedules is disabled' on gateway stream put readings.plant.press tick --in 1d --site plant
 
 say '── a disk that is smaller than half of the quota'
 must "the home's limit is scaled down" on hq stream create readings --update --max-bytes 20MiB

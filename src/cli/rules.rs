@@ -28,5 +28,5 @@ pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
             "effect": r.effect(), "access": r.access(), "filter": r.filter.as_str(),
         })
     };
-    rules.iter().map(rule).collect()
+    rules.iter().filter(|rule| !rule.is_confining()).map(rule).collect()
 }

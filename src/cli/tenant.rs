@@ -159,6 +159,7 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
         "base": hex(&answer.digest),
         "owner_only_replies": part.owner_only_replies,
         "unlisted": if AgentRule::are_closed(&part.rules) { "deny" } else { "allow" },
+        "confine_sites": part.rules.iter().any(AgentRule::is_confining),
         "rules": rules_document(&part.rules),
         "grants": grants_document(&part.grants),
         "revocations": answer.revocations().count() as u64 + answer.left_out(),

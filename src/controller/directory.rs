@@ -16,6 +16,7 @@ pub(crate) mod rekey;
 pub mod reports;
 mod restored;
 mod revoke;
+pub(crate) mod served;
 pub(crate) mod starts;
 pub mod tokens;
 mod unheard;
@@ -43,7 +44,7 @@ use rustls_pki_types::CertificateDer;
 
 pub use self::preview::Preview;
 pub use self::restored::{Missed, Recovery};
-pub(crate) use self::revoke::envelope_of;
+pub(crate) use self::revoke::{digest_of, envelope_of};
 use crate::edit::{CaFile, Draft, EditError};
 
 /// Name of the controller's directory in its `state_dir`. It may be a link.

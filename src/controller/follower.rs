@@ -35,7 +35,7 @@ use self::credentials::{
     credentials, first_roots, follow_rekey, follow_waiting, new_certificate, of_file, renew, store_successors,
     take_waiting,
 };
-use crate::directory::{write, write_addresses};
+use crate::directory::{digest_of, envelope_of, write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
 const LOOK: Duration = Duration::from_secs(1);
@@ -378,12 +378,16 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     let options = credentials::running(context)?;
     let controller = Controller::of(&options)?;
     ask_again(context, &controller).await?;
-    fetched.may_rest = false;
-    let rests = rest::is_possible(context, fetched).await;
+    let has_rested = std::mem::take(&mut fetched.may_rest);
+    let is_current = rest::is_possible(context, fetched).await;
+    // A bundle from a bridge ends the rest, and one call can confirm it.
+    let rests = is_current || (has_rested && rest::has_way(context, fetched).await);
+    let held = held_file(context);
     let Fetched { tag, version, .. } = &*fetched;
     let path = format!(
-        "{}?tag={tag}&version={version}&health=1&returns=1{}&extensions={}&{}",
+        "{}?tag={tag}&version={version}&holds={}&health=1&returns=1{}&extensions={}&{}",
         api::NODE,
+        digest_of(&held),
         if rests { "&rests=1" } else { "" },
         join(KNOWN_EXTENSIONS.iter()).replace(' ', ""),
         roots_parameter(&options.root_certificates()?)
@@ -399,12 +403,12 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
     };
     health::note_answer(context, &answer);
     let Some(files) = answer? else {
-        fetched.may_rest = rests;
+        fetched.may_rest = is_current;
         return Ok(());
     };
 
     let config = context.config();
-    let bytes = bundle_of(&files)?;
+    let bytes = files.patch.as_ref().map_or_else(|| bundle_of(&files), |patch| restored(&held, patch))?;
     let refused = |error: &dyn fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
     let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
     let file = file.map_err(|error| refused(&error))?;
@@ -425,8 +429,20 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
             renew(context).await?;
         }
     }
-    *fetched = Fetched { tag: files.tag, version, ..Fetched::default() };
+    *fetched = Fetched { tag: files.tag, version, may_rest: rests && files.is_confirmed, ..Fetched::default() };
     Ok(())
+}
+
+/// Returns the bundle in force as the file that the controller would send.
+fn held_file(context: &Context) -> Vec<u8> {
+    let mut envelope = envelope_of(&context.reloader.holding(), |_| true);
+    envelope.node = Some(context.shared.node.to_string());
+    envelope.encode().unwrap_or_default()
+}
+
+fn restored(held: &[u8], patch: &str) -> Result<Vec<u8>, EnrollError> {
+    let bytes = BASE64_STANDARD.decode(patch).ok().and_then(|patch| glocal_node::patch::restore(held, &patch));
+    bytes.ok_or_else(|| EnrollError::BadAnswer("its patch does not fit this broker's bundle".to_owned()))
 }
 
 /// Returns true if the certificate's lifetime is too short to outlast a network partition of `away_days`.

@@ -12,6 +12,7 @@ mod call;
 mod est;
 mod fetches;
 mod health;
+mod offers;
 mod queues;
 mod returns;
 mod usage;
@@ -72,6 +73,8 @@ pub(crate) struct Controller {
     /// True if a broker may have a leaf key for which no apply has encrypted the keys of its sealed tenants.
     pub(crate) has_new_leaf: AtomicBool,
     fetches: fetches::Fetches,
+    /// Brokers whose last records of usage have named a tenant of others.
+    foreign_usage: Mutex<std::collections::BTreeSet<NodeId>>,
     authorities: est::Authorities,
     queues: Queues,
     listings: Arc<Semaphore>,
@@ -97,6 +100,7 @@ impl Controller {
             directory,
             plan: Mutex::new(KnownPlan { stamp: None, plan: Arc::new(plan) }),
             is_settled: AtomicBool::new(!has_neighbour),
+            foreign_usage: Mutex::default(),
             // The controller may have stopped between a join and the apply.
             has_new_leaf: AtomicBool::new(true),
             fetches: fetches::Fetches::default(),

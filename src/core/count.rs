@@ -97,6 +97,8 @@ drops! {
     NotQueued = "not-queued";
     /// It has waited for an MQTT session or another store, and cannot be read any more.
     Damaged = "damaged";
+    /// It was to leave or enter a confined region, whose clients have no right for it.
+    Confined = "confined";
 }
 
 /// Loss that a drop causes. [`crate::outcome`] decides if it is a problem.
@@ -131,7 +133,7 @@ impl Drop {
             Self::Rate | Self::TooLarge | Self::NoRoute | Self::Congested | Self::Unasked => Harm::Unpromised,
             // These are faults of frames. The origin of an acknowledged message sends it again, or counts `TargetGone`.
             Self::BadTarget | Self::Malformed | Self::Replayed => Harm::Unpromised,
-            Self::Aged => Harm::Unpromised,
+            Self::Aged | Self::Confined => Harm::Unpromised,
             Self::LaneFull | Self::Memory | Self::Behind | Self::NoMember | Self::TargetGone | Self::OriginGone => owed,
             Self::HopLimit | Self::EdgeTenant | Self::ParkedFull | Self::NotQueued | Self::Damaged => owed,
             Self::NoKey | Self::Unsealed | Self::BadSeal | Self::SealedElsewhere => owed,

@@ -158,6 +158,8 @@ catalogue! {
     NotAdministrator = "not-administrator", "only an administrator of the tenant may do this";
     /// The session has 8,192 requests under grants that have had no answer for less than 30 s.
     OpenRequests = "open-requests", "too many requests to other tenants wait for an answer";
+    /// The tenant has `confine_sites`, and this broker serves only the clients of its own region. Connect to a broker of your region, or enrol a client in this one.
+    ConfinedRegion = "confined-region", "this broker is confined, and serves only clients of its own region";
 }
 
 impl Deny {

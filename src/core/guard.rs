@@ -39,6 +39,12 @@ pub enum Guard {
     AnswerReply,
     /// A client's header `Glocal-Sender` is removed.
     Sender,
+    /// Checks of the messages and control frames that leave a confined region.
+    Outwards,
+    /// Checks of the messages and filters that enter a confined region.
+    Inwards,
+    /// Checks of a store on what a confined site asks for and sends.
+    ConfinedStore,
 }
 
 /// Names in `GLOCAL_GUARDS_OFF`.
@@ -60,6 +66,9 @@ const NAMES: &[(&str, Guard)] = &[
     ("answer-grant", Guard::AnswerGrant),
     ("answer-reply", Guard::AnswerReply),
     ("sender", Guard::Sender),
+    ("outwards", Guard::Outwards),
+    ("inwards", Guard::Inwards),
+    ("confined-store", Guard::ConfinedStore),
 ];
 
 #[cfg(glocal_guards)]

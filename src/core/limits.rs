@@ -417,6 +417,8 @@ pub const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 pub const BUNDLE_EARLIER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes of a head or section in one control frame of a bridge: small enough that probes never wait for long.
 pub const BUNDLE_PART_BYTES_MAX: usize = 32 * 1024;
+/// Maximum size of a head, section or bundle file that travels as a patch, in bytes. Making one takes a few milliseconds then.
+pub const BUNDLE_PATCHED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum number of unacknowledged allowed sets on one bridge: a peer that never answers costs no memory.
 pub const ALLOWED_UPDATES_MAX: usize = 8;
 /// Maximum number of allowed sets that a peer may send on one bridge in a minute: they rarely change.
@@ -588,6 +590,11 @@ pub const PRESENCE_COMPARE_MS: u64 = 10_000;
 pub const PRESENCE_SUMS_MAX: usize = 2_048;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;
+/// Maximum number of records that a broker lists for a neighbour, so that it does not get them again: they fill one control frame.
+pub const LINK_INVENTORY_MAX: usize = 7_000;
+/// Time for which a new bridge does not carry the keys of brokers that lie behind its peer, in milliseconds. Those bring their own,
+/// and a metered one dials within this time.
+pub const LINK_KEYS_HOLD_MS: u64 = 60_000;
 /// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older ones.
 pub const LINK_RECORDS_AT_ONCE: usize = 64;
 /// Shortest silence after which routes avoid an edge, in milliseconds. [`SILENT_ROUND_TRIPS`] apply if they are longer.

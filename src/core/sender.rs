@@ -3,6 +3,7 @@
 //! Clients differ in how they read a header block. They ignore case, trim names, end a line at a lone carriage return, or join a
 //! line that begins with a space to the one before it. So every line that any of them could take for this header is removed.
 
+use crate::access::bundle::Region;
 use crate::access::identity::Principal;
 use crate::guard::{Guard, off};
 use crate::limits::HEADERS_BYTES_MAX;
@@ -48,6 +49,21 @@ fn has_claim(block: &[u8]) -> bool {
     let is_hidden = !block.starts_with(b"NATS/1.0\r\n") && lines(block).next().is_some_and(hides_claim);
     let is_claimed = is_hidden || claims(block);
     is_claimed && !off(Guard::Sender)
+}
+
+/// Returns true if each claim in a block has the form that brokers write, and names a client of a confined region.
+#[must_use]
+pub fn names_only(region: Region<'_>, block: &[u8]) -> bool {
+    if !is_claimed(block) {
+        return true;
+    }
+    let is_true = |line: &[u8]| {
+        let value = line.strip_prefix(SENDER_HEADER.as_bytes()).and_then(|rest| rest.strip_prefix(b": "));
+        let value = value.and_then(|value| std::str::from_utf8(value.strip_suffix(b"\r\n")?).ok());
+        value.is_some_and(|value| region.has_sender(value))
+    };
+    let others: Vec<u8> = lines(block).filter(|line| !is_true(line)).flatten().copied().collect();
+    !is_claimed(&others)
 }
 
 /// Returns a block without the header, or `None` if it has none. All other lines stay as they are.

@@ -316,6 +316,17 @@ impl TenantState {
         }
     }
 
+    /// Logs a few of the things that confined brokers send without a right.
+    #[cold]
+    pub fn note_confined(&self, origin: &NodeId, what: &str, now: Time) {
+        if self.lines().seals.allow(now) {
+            let what = Escaped(what.as_bytes());
+            self.sweeps
+                .withheld
+                .push(format!("dropped '{what}' from {origin}: its region of '{}' is confined", self.id));
+        }
+    }
+
     /// Returns the routes of replies to remote requesters.
     pub const fn replies(&self) -> &ReplyRoutes {
         &self.replies

@@ -8,4 +8,5 @@ pub mod handshake;
 pub mod lane_reader;
 pub mod lane_writer;
 pub mod liveness;
+pub mod patch;
 pub mod redial;

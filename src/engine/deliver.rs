@@ -4,6 +4,7 @@
 
 pub(crate) mod answer;
 pub mod batch;
+pub(crate) mod confined;
 pub(crate) mod device;
 pub(crate) mod forward;
 pub(crate) mod home;

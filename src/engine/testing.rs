@@ -114,9 +114,14 @@ impl Node {
 
     /// Like [`Self::new`], with `count` more tenants on the first edge.
     pub(crate) fn with_more_tenants(index: usize, count: usize) -> Self {
-        let name = node(NODES[index]);
         let more = (0..count).map(|number| Arc::new(section(&format!("more{number}"), &[EDGES[0].0])));
-        let tenants = Arc::new(Tenants::new(sections().into_iter().chain(more)));
+        Self::with_sections(index, sections().into_iter().chain(more))
+    }
+
+    /// Like [`Self::new`], with these tenants in place of the usual ones.
+    pub(crate) fn with_sections(index: usize, sections: impl IntoIterator<Item = Arc<Section>>) -> Self {
+        let name = node(NODES[index]);
+        let tenants = Arc::new(Tenants::new(sections));
         let mut links = Vec::new();
         let mut numbers = Vec::new();
         for (number, (edge, a, b)) in EDGES.iter().enumerate().filter(|(_, (_, a, b))| *a == index || *b == index) {

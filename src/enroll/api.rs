@@ -50,6 +50,9 @@ pub struct Reach {
     /// Administrators of the tenant that are not revoked, as `<region>/<name>`. Releases before 0.9.0 do not list them.
     #[serde(default)]
     pub administrators: Vec<String>,
+    /// Regions that have a site of the tenant, but not its home. Releases before 0.9.0 do not list them.
+    #[serde(default)]
+    pub site_regions: Vec<String>,
 }
 
 /// Answer of [`ENROLLED`]. Names have the form `<tenant>/<region>/<name>`.
@@ -77,10 +80,16 @@ pub struct Purpose {
 /// Answer of [`NODE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFiles {
-    /// Value that changes whenever another field does, except `has_run`. With it, the next request waits for a change.
+    /// Value that changes whenever another field does, except `has_run`, `patch` and `is_confirmed`. With it, the next request waits for a change.
     pub tag: String,
     /// Bundle file with the broker's sections, in base64.
     pub bundle: String,
+    /// The same file as a patch against the one that the request's `holds` names, in base64. `bundle` is then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patch: Option<String>,
+    /// True if the request has shown that the broker has all this already, so that it need not call again to confirm it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_confirmed: bool,
     /// Addresses of the edges that the broker dials, by the edge's name.
     pub addresses: BTreeMap<String, String>,
     /// TCP addresses at which the peers of these edges accept tunnels. They have a field of their own, because 0.5.0 would dial them

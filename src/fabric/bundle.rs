@@ -418,6 +418,9 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
         section.set_retained(tenant.retained);
     }
     section.set_compression(tenant.compress);
+    if tenant.confines_sites {
+        section.confine_sites();
+    }
     // The section changes with this list, and so ends at a broker that may no longer hold it.
     section.set_excluded_brokers(&plan.excluded_brokers(tenant));
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{AgentRule, Bundle, Grant, Head, KNOWN_EXTENSIONS, Member, Revocation, Section};
+use glocal_core::access::bundle::{
+    AgentRule, Bundle, CONFINED_SITES, Grant, Head, KNOWN_EXTENSIONS, Member, Revocation, Section,
+};
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::TenantId;
 use glocal_core::text::hex;
@@ -123,6 +125,14 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     map(lines, &format!("{tenant}: grant"), &grants(before), &grants(after));
     let unlisted = |section: &Section| if AgentRule::are_closed(&section.rules) { "deny" } else { "allow" };
     changed(lines, &format!("{tenant}: unlisted"), &unlisted(before), &unlisted(after));
+    let confined = |section: &Section| match (
+        section.extension(CONFINED_SITES),
+        section.rules.iter().any(AgentRule::is_confining),
+    ) {
+        (None, is_in_file) => is_in_file.to_string(),
+        (Some(_), is_in_file) => format!("true by the plan{}", if is_in_file { " and the tenant's file" } else { "" }),
+    };
+    changed(lines, &format!("{tenant}: confine_sites"), &confined(before), &confined(after));
     set(lines, &format!("{tenant}: rule"), &listed_rules(before), &listed_rules(after));
     let came = after.revocations.iter().filter(|r| !before.revocations.contains(r)).count();
     let went = before.revocations.iter().filter(|r| !after.revocations.contains(r)).count();
@@ -132,10 +142,10 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     }
 }
 
-/// Returns the rules besides those for which `unlisted = "deny"` stands.
+/// Returns the rules besides those for which `unlisted = "deny"` and `confine_sites` stand.
 fn listed_rules(section: &Section) -> Vec<&AgentRule> {
     let is_closed = AgentRule::are_closed(&section.rules);
-    section.rules.iter().filter(|rule| !(is_closed && rule.is_closing())).collect()
+    section.rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())).collect()
 }
 
 fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {

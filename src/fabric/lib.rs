@@ -9,6 +9,7 @@ pub mod amend;
 pub mod apply;
 pub mod authorities;
 pub mod bundle;
+pub mod confinement;
 pub mod crl;
 pub mod diff;
 mod error;

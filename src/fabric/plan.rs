@@ -215,6 +215,8 @@ pub struct TenantPlan {
     pub retained: RetainedTerms,
     /// True if its stores compress what they send each other, and metered edges the heads of its messages. `None` means yes, unless it is sealed.
     pub compress: Option<bool>,
+    /// True if its sites have only the rights of their own clients, whatever its own file says.
+    pub confines_sites: bool,
 }
 
 /// One agent with a certificate.

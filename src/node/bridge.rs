@@ -386,7 +386,7 @@ async fn carry(
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
     let asked_metered = candidate.dialled.map(|dialled| dialled.asks_metered);
-    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked_metered);
+    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked_metered, features);
     let grace_ms = context.config().bridge_grace_ms;
     let (path, to_answer) =
         Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().is_metered());
@@ -398,7 +398,7 @@ async fn carry(
             None => writer::run(context, connection, link, &path, lane_writer).await,
         }
     };
-    let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path };
+    let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path, features };
     let mut readers = JoinSet::new();
 
     let ended = tokio::select! {

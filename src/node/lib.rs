@@ -54,6 +54,7 @@ mod turns;
 pub mod usage;
 mod watch;
 
+pub use glocal_engine::bridge::patch;
 pub use node::Node;
 pub use start::{Listening, StartError, prepare};
 

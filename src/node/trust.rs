@@ -291,6 +291,14 @@ impl Trust {
         if is_paused { Err(Deny::ShuttingDown) } else { Ok(()) }
     }
 
+    /// Checks that this broker is not confined, or that a client is of its region. A broker without security checks nobody.
+    pub(crate) fn check_region(&self, client: &Principal) -> Result<(), Deny> {
+        // The broker's own sessions have no certificate.
+        let is_checked = client.issuer().is_some() && client.role() != Role::Unchecked;
+        let section = self.bundle.section(client.tenant().as_str()).filter(|_| is_checked);
+        section.map_or(Ok(()), |section| section.check_served_at(self.node(), client))
+    }
+
     /// Returns this node's certificate and key.
     pub const fn identity(&self) -> &NodeIdentity {
         &self.identity

@@ -32,7 +32,8 @@ pub use interest::{
 
 pub use bundle::{AllowedApplied, AllowedUpdate, BundleGet, BundleNotice, BundlePart, SectionOffer};
 pub use link::{
-    LinkAgree, LinkDigest, LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp, PathProbeAck,
+    LinkAgree, LinkDigest, LinkDown, LinkHome, LinkInventory, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp,
+    PathProbeAck,
 };
 
 use crate::layout::CONTROL_HEAD_BYTES;
@@ -56,6 +57,10 @@ pub const FEATURE_METERED: u64 = 4;
 
 /// Bit of [`BridgeHello::features`]: the sender reads [delta slices](crate::slice::DeltaWriter).
 pub const FEATURE_DELTAS: u64 = 8;
+/// Bit in [`BridgeHello::features`]: the sender reads [`LinkInventory`].
+pub const FEATURE_INVENTORY: u64 = 16;
+/// Bit in [`BridgeHello::features`]: the sender takes a head or a section as a patch against the one that it holds.
+pub const FEATURE_PATCHES: u64 = 32;
 
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {
@@ -126,6 +131,7 @@ control! {
     AnnounceSender = 0x19;
     ForgetHandles = 0x1d;
     Routed = 0x1e;
+    LinkInventory = 0x1f;
     LinkPropose = 0x20;
     LinkAgree = 0x21;
     LinkKey = 0x22;

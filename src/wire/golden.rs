@@ -156,6 +156,7 @@ fn bridge_controls() -> Vec<(&'static str, Control)> {
         ("announce-sender-nameless", AnnounceSender { region: None, agent: None, ..sender }.into()),
         ("forget-handles", ForgetHandles { count: 65_536 }.into()),
         ("routed", Routed { target: 2, origin: 1, hops: 3, kind: 0x2a, body: vec![1, 2, 3] }.into()),
+        ("link-inventory", crate::control::LinkInventory { hashes: vec![7, u64::MAX] }.into()),
         ("link-propose", LinkPropose { epoch: 1_700_000_000_000, metric: 5 }.into()),
         ("link-agree", LinkAgree { epoch: 9, incarnation: 8, signature: [3; 64] }.into()),
         ("link-key", link_key.into()),

@@ -289,6 +289,7 @@ VERBS = {
     "FC.END.{stream}.{consumer}": {},
     "FC.COPY.1": {},
     "FC.REQUEST.orders.a": {},
+    "FC.CONFINED": {},
     "FC.FLEET.name.orders.a": {},
 }
 

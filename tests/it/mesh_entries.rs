@@ -67,6 +67,7 @@ const FRAMES: &[(u8, Place)] = &[
     (0x19, Place::Lane),
     (0x1d, Place::Lane),
     (0x1e, Place::Lane),
+    (0x1f, Place::Stream),
     (0x20, Place::Stream),
     (0x21, Place::Stream),
     (0x22, Place::Stream),

@@ -15,7 +15,7 @@ type Release = (u32, u32);
 const RELEASE_OF_FLEET_RULES: Release = (0, 7);
 
 /// Keys of the plan that are newer than the first controller, by the release that has added them.
-const NEWER_KEYS: [(Release, &[&str]); 3] = [
+const NEWER_KEYS: [(Release, &[&str]); 4] = [
     (
         (0, 6),
         &[
@@ -37,6 +37,7 @@ const NEWER_KEYS: [(Release, &[&str]); 3] = [
     ),
     ((0, 7), &["edge.metered", "grant.topic", "leaf_days_max", "mqtt", "rule.topic", "tenant.compress", "tenant.mqtt"]),
     ((0, 8), &["tenant.unlisted"]),
+    ((0, 9), &["tenant.confine_sites"]),
 ];
 
 impl Control {

@@ -107,6 +107,9 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     }
     lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
     lines.extend(section.sites().iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
+    if section.confines_sites() {
+        lines.push("    sites   confined".to_owned());
+    }
     if !section.sites().is_empty() && !section.compresses() {
         lines.push("    copies  not compressed".to_owned());
     }
@@ -137,7 +140,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
         lines.push(format!("    changed by {}", join(section.administrators.agents.iter())));
     }
     lines.extend(section.grants.iter().map(|grant| format!("    grant   {}: {grant}", grant.name)));
-    lines.extend(section.rules.iter().map(|rule| format!("    rule    {rule}")));
+    lines.extend(section.rules.iter().filter(|rule| !rule.is_confining()).map(|rule| format!("    rule    {rule}")));
     if !section.revocations.is_empty() {
         lines.push(format!("    revoked {} entries", section.revocations.len()));
     }
@@ -231,6 +234,7 @@ fn section_document(section: &Section) -> Value {
         "metered_edges": Vec::from_iter(section.metered_edges()),
         "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
         "compress": section.compresses(),
+        "confine_sites": section.confines_sites(),
         "mqtt": section.mqtt().map(|terms| json!({
             "session_expiry_seconds": terms.session_seconds,
             "backlog_messages": terms.backlog_messages,

@@ -105,7 +105,11 @@ impl Change<'_> {
             if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
                 desk.check_releases().await?;
             }
+            if after.confines_sites() && !before.confines_sites() {
+                desk.check_confinement(file.part.clone()).await?;
+            }
             cautions::warn_of_closing(desk, &before, &after).await;
+            cautions::tell_of_confinement(desk, &before, &after).await;
         }
         Ok(Rules { desk, file, held, lines })
     }

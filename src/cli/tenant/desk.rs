@@ -72,6 +72,24 @@ impl Desk {
         tokio::time::timeout(self.timeout, controller.get(api::CLIENTS)).await.ok()?.ok()
     }
 
+    /// Returns the tenant's regions and administrators. Only the controller has their list.
+    pub(super) async fn reach(&self) -> Option<api::Reach> {
+        let Way::Port(controller) = &self.way else { return None };
+        tokio::time::timeout(self.timeout, controller.get(&format!("{}?version=0", api::REACH))).await.ok()?.ok()
+    }
+
+    /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces it.
+    pub(super) async fn check_confinement(&self, part: TenantPart) -> anyhow::Result<()> {
+        let answer = self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await?;
+        if answer.is_err_and(|refusal| refusal == TenantRefusal::Outdated.to_string()) {
+            let error = anyhow::anyhow!(
+                "the broker that signs the rules has a release before 0.9.0, which ignores confine_sites"
+            );
+            return Err(with_hint(error, "nothing was changed; ask the operator to upgrade it, or remove the key"));
+        }
+        Ok(())
+    }
+
     /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by itself.
     pub(super) async fn check_releases(&self) -> anyhow::Result<()> {
         let Way::Session(client) = &self.way else { return Ok(()) };

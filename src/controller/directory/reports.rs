@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Bundle, CELL, FLEETS, Member, OWN_CAS, Revocation, SEALED, SITES};
+use glocal_core::access::bundle::{Bundle, CELL, CONFINED_SITES, FLEETS, Member, OWN_CAS, Revocation, SEALED, SITES};
 use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
@@ -197,7 +197,41 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
             }
         }
     }
+    let has_key = |tenant: &TenantPlan| {
+        tenant.confines_sites
+            || section(tenant)
+                .is_some_and(|section| section.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confining))
+    };
+    for tenant in new.tenants.iter().filter(|tenant| has_key(tenant)) {
+        let before = old.tenant(tenant.id.as_str()).filter(|tenant| has_key(tenant));
+        let known = before.map(|tenant| guards(old, tenant)).unwrap_or_default();
+        if let Some(node) = unable_guard(directory, new, guards(new, tenant).difference(&known).copied()) {
+            return Err(ChangeError::OldBroker(node, "a tenant with confined sites"));
+        }
+    }
     Ok(())
+}
+
+/// Returns the brokers that check a tenant's sites if these are confined: its home, and the neighbours of their regions.
+fn guards<'p>(plan: &'p Plan, tenant: &'p TenantPlan) -> BTreeSet<&'p NodeId> {
+    let homes = tenant.home_brokers();
+    let sites = plan.nodes.iter().map(|node| &node.id).filter(|node| tenant.site_at(node).is_some());
+    let confined: BTreeSet<_> =
+        sites.map(NodeId::region).filter(|region| homes.iter().all(|home| home.region() != *region)).collect();
+    let edges = plan.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id));
+    let ends = edges.flat_map(|edge| [(&edge.dial, &edge.accept), (&edge.accept, &edge.dial)]);
+    let leaving = ends.filter(|(inner, outer)| confined.contains(inner.region()) && inner.region() != outer.region());
+    leaving.map(|(_, outer)| outer).chain(homes.iter().filter(|_| !confined.is_empty())).collect()
+}
+
+/// Returns the first of these brokers that may not know confined sites.
+fn unable_guard<'p>(
+    directory: &Directory,
+    plan: &Plan,
+    guards: impl IntoIterator<Item = &'p NodeId>,
+) -> Option<NodeId> {
+    let mut others = guards.into_iter().filter_map(|id| plan.node(id)).filter(|node| !node.is_controller());
+    others.find(|node| !knows(node, read(directory, &node.id).as_ref(), CONFINED_SITES)).map(|node| node.id.clone())
 }
 
 /// Returns true if a broker knows a type of extension. One that has not joined yet holds no section. With an old release, it cannot start.
@@ -222,6 +256,11 @@ impl Records for Directory {
 
     fn removals(&self) -> std::collections::BTreeMap<String, UnixTime> {
         self.removed().map(|removed| removed.times().clone()).unwrap_or_default()
+    }
+
+    fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
+        let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
+        Ok(plan.tenant(tenant.as_str()).and_then(|tenant| unable_guard(self, &plan, guards(&plan, tenant))))
     }
 
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {

@@ -150,3 +150,8 @@ pub(crate) fn envelope_of(holding: &Holding, is_chosen: impl Fn(&Piece) -> bool)
     let sections = holding.pieces().filter(|piece| is_chosen(piece)).map(|piece| piece.bytes.to_vec()).collect();
     Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections)
 }
+
+/// Returns the name by which a broker and its controller compare a file, in hex digits.
+pub(crate) fn digest_of(bytes: &[u8]) -> String {
+    glocal_core::text::hex(glocal_pki::sha256(bytes).first_chunk::<16>().map_or(&[], |half| half))
+}

@@ -13,12 +13,19 @@ use tokio::sync::watch;
 
 use super::{Fetched, LOOK, PAUSE_MAX};
 
+/// Longest wait for the sections of a new head before a call.
+const SECTIONS_WAIT: Duration = Duration::from_secs(3);
+
 /// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
+    fetched.version == context.trust().bundle().head().version && has_way(context, fetched).await
+}
+
+/// Returns true if a metered edge is up, and bridges lead to the run of the controller that has answered last.
+pub(super) async fn has_way(context: &Context, fetched: &Fetched) -> bool {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_up() && status.edge().is_metered());
     let controller = context.controller.enrolment.health_to.load(Ordering::Relaxed);
-    let is_current = !fetched.tag.is_empty() && fetched.version == context.trust().bundle().head().version;
-    if !is_metered || !is_current || fetched.lacks_rekey || controller == 0 {
+    if !is_metered || fetched.tag.is_empty() || fetched.lacks_rekey || controller == 0 {
         return false;
     }
     context.control.reached().await.values().any(|incarnation| *incarnation == controller)
@@ -47,4 +54,8 @@ pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut wat
         () = until(context, fetched, false) => {}
         () = tokio::time::sleep(Duration::from_secs(METERED_CALL_SECONDS)) => {}
     }
+    // The bridge brings the sections after their head. Without them, the controller would send its whole file.
+    let is_whole = || context.reloader.holding().awaited().next().is_none();
+    let sections = async { while !is_whole() && changes.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(SECTIONS_WAIT, sections).await;
 }

@@ -4,30 +4,25 @@
 //! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here, which is
 //! answered when its files change. A broker with a metered edge asks for an answer at once, and then *rests*: it stops polling for a while.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use glocal_core::access::bundle::Holding;
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
 use glocal_core::listener::Listener;
 use glocal_core::name::{HostPort, NodeId};
-use glocal_core::text::hex;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
-use glocal_fabric::plan::tenants_of;
-use glocal_fabric::plan::{Away, NodePlan};
+use glocal_fabric::plan::NodePlan;
 use glocal_node::trust::unix_now;
 use hyper::StatusCode;
 
 use super::call::{Call, Response, json, respond};
 use super::fetches::Open;
+use super::offers::Source;
 use super::queues::Queue;
 use crate::directory::reports::{self, Report};
-use crate::directory::{addresses_of, envelope_of, settings_of, tunnels_of};
+use crate::directory::served;
 use crate::issuer::Refusal;
 
 /// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at most
@@ -80,37 +75,48 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     let controller = &call.controller;
     let mut changes = controller.context.changes.subscribe();
     tokio::time::sleep(PAUSE).await;
+    let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
+    let source = || Source { plan: controller.plan(), holding: controller.context.reloader.holding() };
+    let offer_of = |source: &Source| source.offer(node, named_controller(call).as_ref(), health_to);
+
+    let mut present = source();
+    let mut offer = offer_of(&present)?;
+    let held = offer.as_ref().filter(|offer| offer.is_held(call.parameter("holds")));
+    let base = held.map(|_| present.clone());
+    let is_confirmed = held.is_some_and(|offer| offer.has_settings_of(call.parameter("tag")));
+    let confirmed = is_confirmed.then(|| present.holding.signed().head.version);
     // A full disk must not keep a revocation from a broker.
-    if let Err(error) = note(call, node.clone()).await
+    if let Err(error) = note(call, node.clone(), confirmed).await
         && controller.context.logs_unknown_peer()
     {
         tracing::warn!("the report of a broker was not stored: {error}");
     }
-    let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
     loop {
-        let plan = controller.plan();
-        let holding = controller.context.reloader.holding();
         // The change for which a broker waits may be its own revocation.
         call.broker().map_err(Refusal::of_certificate)?;
-        if has_same_edges(&plan, &holding, node) {
-            let files = files_of(&plan, &holding, node, named_controller(call).as_ref(), health_to)?;
-            if call.parameter("tag") != Some(&files.tag) {
-                return Ok(Some(files));
+        if let Some(offer) = offer.take() {
+            if call.parameter("tag") != Some(offer.tag()) {
+                let is_confirmed = is_confirmed && base.as_ref().is_some_and(|base| base.is_same(&present));
+                let base = base.map(|base| base.bundle_file(node)).transpose()?;
+                return Ok(Some(NodeFiles { is_confirmed, ..offer.into_files(base.as_deref()) }));
             }
             note_heard(call, node).await;
             if call.parameter("rests").is_some() {
                 return Ok(None);
             }
         }
-        while Arc::ptr_eq(&plan, &controller.plan()) && Arc::ptr_eq(&holding, &controller.context.reloader.holding()) {
+        while present.is_same(&source()) {
             let _ = tokio::time::timeout(LOOK, changes.changed()).await;
         }
+        present = source();
+        offer = offer_of(&present)?;
     }
 }
 
 /// Stores the certificate of a broker, and then its report. So a broker that has reported can become a member of a sealed tenant.
-async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
-    let report = report(call);
+/// `confirmed` is the version that the request has proved, in place of the one that it names.
+async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), Refusal> {
+    let report = report(call).map(|report| Report { version: confirmed.unwrap_or(report.version), ..report });
     let leaf = call.peer.chain.first().cloned();
     let roots = call.parameter("roots").map(str::to_owned);
     let controller = Arc::clone(&call.controller);
@@ -123,6 +129,12 @@ async fn note(call: &Call, node: NodeId) -> Result<(), Refusal> {
         {
             controller.has_new_leaf.store(true, Ordering::Release);
         }
+        let is_current = report.as_ref().is_some_and(|report| report.version == issuer.bundle.head().version);
+        issuer.directory.served(
+            &node,
+            served::given(issuer.plan, issuer.bundle, &node),
+            is_current.then_some(issuer.now),
+        )?;
         let stored = reports::read(issuer.directory, &node);
         let Some(report) = report.filter(|report| stored.as_ref() != Some(report)) else { return Ok(()) };
         // Commands wait for the report of the newest version, so it is exempt from the rate limit. It can repeat only after a report of
@@ -149,46 +161,10 @@ async fn note_heard(call: &Call, node: &NodeId) {
     }
 }
 
-/// The plan is ahead of the bundle during a change, and behind it after a restore. A broker must not lose addresses then.
-fn has_same_edges(plan: &Plan, holding: &Holding, node: &NodeId) -> bool {
-    let planned: BTreeSet<_> = plan.edges_of(node).map(|edge| &edge.name).collect();
-    planned == holding.bundle().edges_of(node).map(|edge| &edge.name).collect()
-}
-
 fn report(call: &Call) -> Option<Report> {
     let version = call.parameter("version")?.parse().ok()?;
     let extensions = call.parameter("extensions")?.split(',').filter_map(|number| number.parse().ok());
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
-}
-
-fn files_of(
-    plan: &Plan,
-    holding: &Holding,
-    id: &NodeId,
-    named: Option<&HostPort>,
-    health_to: Option<u64>,
-) -> Result<NodeFiles, Refusal> {
-    let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
-    let tenants: BTreeSet<_> = tenants_of(plan, id).into_iter().collect();
-    let mut envelope = envelope_of(holding, |piece| tenants.contains(&piece.section.tenant));
-    // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot say that.
-    if holding.pieces().count() == holding.signed().head.sections.len() {
-        envelope.node = Some(id.to_string());
-    }
-    let bundle = envelope.encode().map_err(|error| Refusal::NotReady(error.to_string()))?;
-    let mut files = NodeFiles {
-        tag: String::new(),
-        bundle: BASE64_STANDARD.encode(bundle),
-        addresses: addresses_of(plan, id),
-        tunnels: tunnels_of(plan, id, named),
-        hosts: node.hosts.clone(),
-        away_days: plan.away.map(Away::days),
-        has_run: false,
-        health_to,
-        settings: settings_of(node, plan.operator.as_str()),
-    };
-    files.tag = hex(&glocal_pki::sha256(&serde_json::to_vec(&files).unwrap_or_default()));
-    Ok(files)
 }
 
 /// Answers with the brokers of the agent's region that serve its tenant. If there are none, answers with those of the tenant's

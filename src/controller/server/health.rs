@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use glocal_core::limits::HEALTH_BYTES_MAX;
+use glocal_node::controller::health::Health;
 
 use super::call::{Call, Response, json};
 use super::queues::Queue;
+use crate::directory::served;
 use crate::issuer::Refusal;
 
 /// Pause before each report is read. The reports of one broker take turns, so it can cause at most two in a second.
@@ -21,8 +23,14 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     tokio::time::sleep(PAUSE).await;
     let body = call.body(HEALTH_BYTES_MAX).await?;
     // The parser's error would quote the sender's words in the log.
-    let health = serde_json::from_slice(&body).map_err(|_| Refusal::Invalid("the report is malformed".to_owned()))?;
+    let mut health: Health =
+        serde_json::from_slice(&body).map_err(|_| Refusal::Invalid("the report is malformed".to_owned()))?;
     let context = &call.controller.context;
+    // The operator sees the problem all the same. A tenant must not hear of a broker that does not serve it.
+    let given = served::given(&call.controller.plan(), context.trust().bundle(), &node);
+    for problem in &mut health.problems {
+        problem.tenant.take_if(|tenant| !given.contains(tenant));
+    }
     context.controller.brokers.note_health(node, health, context.clock.now());
     Ok(json(&serde_json::Map::new()))
 }

@@ -1,17 +1,22 @@
 //! Takes the records of usage from brokers. Each broker writes only on its own shelf, within a limit.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 use glocal_core::name::NodeId;
 use glocal_core::usage::{Day, Record, split_records};
 use glocal_fabric::FileError;
+use glocal_fabric::words::some;
 use glocal_node::usage::Shelf;
 
+use super::Controller;
 use super::call::{Call, Response, json};
 use super::queues::{Queue, Turn};
-use crate::issuer::Refusal;
+use crate::directory::served;
+use crate::issuer::{Issuer, Refusal};
 
 /// Pause before each request. Those of one broker take turns, so it can cause at most two in a second.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -29,7 +34,8 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let body = call.body(USAGE_RECORD_BYTES_MAX).await?;
     let shelf = Shelf::of(&call.controller.context.config().state_dir, &broker);
     let settled = call.parameter("settled").and_then(|version| version.parse().ok());
-    let store = move || {
+    let controller = Arc::clone(&call.controller);
+    let store = move |issuer: Issuer<'_>| {
         let _turn = turn;
         let malformed = || Refusal::Invalid("the records are malformed, too many, or of a later release".to_owned());
         let texts = Vec::from_iter(
@@ -38,7 +44,10 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
         if texts.len() > USAGE_UPLOAD_RECORDS_MAX {
             return Err(malformed());
         }
-        let records = texts.into_iter().map(Record::parse).collect::<Result<Vec<_>, _>>().map_err(|_| malformed())?;
+        let mut records =
+            texts.into_iter().map(Record::parse).collect::<Result<Vec<_>, _>>().map_err(|_| malformed())?;
+        let foreign = remove_foreign(&issuer, &broker, &mut records)?;
+        controller.note_foreign_usage(&broker, &foreign);
         records.into_iter().try_for_each(|record| shelf.put(record)).map_err(of_shelf)?;
         settled.map_or(Ok(()), |version| shelf.set_settled(version)).map_err(of_shelf)?;
         if let deleted @ 1.. = shelf.keep_within_limits().map_err(of_shelf)? {
@@ -48,7 +57,39 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
         }
         Ok(json(&shelf.finished(from).map_err(of_shelf)?.len()))
     };
-    call.controller.decide(|_| store()).await
+    call.controller.decide(store).await
+}
+
+/// Removes the rows of the fabric's tenants that a broker has not served, and returns these tenants. Rows of unknown tenants stay: they
+/// bill nobody, and a restored controller may learn of them later.
+fn remove_foreign(issuer: &Issuer<'_>, broker: &NodeId, records: &mut [Record]) -> Result<BTreeSet<String>, Refusal> {
+    let served = issuer.directory.served(broker, served::given(issuer.plan, issuer.bundle, broker), None)?;
+    let mut foreign = BTreeSet::new();
+    for record in records {
+        let day = record.heading.day;
+        foreign
+            .extend(record.remove_tenants(|tenant| issuer.plan.tenant(tenant).is_some() && !served.has(tenant, day)));
+    }
+    Ok(foreign)
+}
+
+impl Controller {
+    /// Warns of each broker whose last records have had the usage of a tenant that it does not serve.
+    fn note_foreign_usage(&self, broker: &NodeId, tenants: &BTreeSet<String>) {
+        let mut brokers = self.foreign_usage.lock();
+        if tenants.is_empty() {
+            brokers.remove(broker);
+        } else if brokers.insert(broker.clone()) {
+            tracing::warn!(
+                "{broker} has reported the usage of {}, which it does not serve; it is ignored",
+                some(tenants.iter())
+            );
+        }
+        let named = some(brokers.iter());
+        let warning =
+            format!("{named} has reported the usage of tenants that it does not serve; revoke it if it may be stolen");
+        self.context.controller.enrolment.set_warning("foreign usage", (!named.is_empty()).then_some(warning));
+    }
 }
 
 async fn admit(call: &Call) -> Result<(NodeId, Day, Turn), Refusal> {

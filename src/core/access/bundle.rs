@@ -15,6 +15,7 @@ mod admission;
 mod answer;
 mod checked;
 mod compression;
+mod confinement;
 mod elsewhere;
 mod error;
 mod extensions;
@@ -42,11 +43,12 @@ pub use administration::{
 };
 pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
+pub use confinement::{Confinement, Region};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
-    CELL, EXCLUDED_BROKERS, Extension, FLEETS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, PAUSED_SITES, SEALED, SITES,
-    SUCCESSORS,
+    CELL, CONFINED_SITES, EXCLUDED_BROKERS, Extension, FLEETS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, PAUSED_SITES,
+    SEALED, SITES, SUCCESSORS,
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};

@@ -220,7 +220,11 @@ impl Interests {
 
     fn change(&mut self, tenant: TenantKey, change: impl FnOnce(&mut Local) -> Option<Change>) {
         let state = self.tenants.entry(tenant).or_default();
+        let entries = state.local.sum().count;
         if let Some(change) = change(&mut state.local) {
+            if state.local.sum().count != entries {
+                state.streams.count_entry(&change);
+            }
             state.streams.changed(change);
             self.visits.wake(tenant, Time::IMMEDIATELY);
             self.busy.insert(tenant);
@@ -379,6 +383,7 @@ impl Interests {
                 let _change = state.local.add(interest.clone());
             }
         }
+        state.streams.confine(mesh.tables.routes(tenant).confined(), &state.local);
         if !state.streams.pull(puller, pull, &state.local, mesh.now, INTEREST_PULLERS_MAX) {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
             return Err(RecordError::Full);
@@ -429,6 +434,10 @@ impl Interests {
     pub(super) fn refresh(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         // Messages for observing brokers are always filtered by their known interest.
         let mut unsynced = presences.present(tenant);
+        let confined = mesh.tables.routes(tenant).confined().cloned();
+        let is_related =
+            |origin: &BrokerIndex| confined.as_ref().is_none_or(|confined| !confined.is_unrelated(*origin));
+        unsynced.retain(is_related);
         let homes = remote_homes(mesh, tenant);
         let home_broker = find_home_broker(mesh, tenant);
         // A home without streams is not present, so its tenant's subscribers cost it nothing.
@@ -450,7 +459,7 @@ impl Interests {
                 // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
                 unsynced.extend(absent_homes);
                 unsynced.sort_unstable();
-                unsynced.iter().copied().chain(mesh.topology.observing()).collect()
+                unsynced.iter().copied().chain(mesh.topology.observing().filter(is_related)).collect()
             } else {
                 let is_kept =
                     |origin: &BrokerIndex| routes.is_remembered(*origin) && unsynced.binary_search(origin).is_ok();
@@ -498,6 +507,12 @@ impl Interests {
     pub(super) fn rerouted(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         self.survey_reached_home(mesh, tenant);
         let routes = mesh.tables.routes(tenant);
+        if let Some(state) = self.tenants.get_mut(&tenant)
+            && state.streams.confine(routes.confined(), &state.local)
+        {
+            self.visits.wake(tenant, Time::IMMEDIATELY);
+            self.busy.insert(tenant);
+        }
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
         for (origin, followed) in &mut following.origins {
             let in_reach = routes.hop(*origin).is_some();

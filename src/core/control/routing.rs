@@ -10,7 +10,7 @@ use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
 use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::{Edge, EdgeKey};
-use crate::mesh::routes::{Behind, BrokerIndex, PlannedEdge, RouteEdge, Routes, behind, compute};
+use crate::mesh::routes::{Behind, BrokerIndex, Confined, PlannedEdge, RouteEdge, Routes, behind, compute};
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
@@ -21,6 +21,8 @@ struct Usable {
     allowed: usize,
     own: BTreeSet<EdgeKey>,
     excluded: BTreeSet<Label>,
+    /// A tenant with confined sites has routes of its own.
+    confining: Option<TenantKey>,
 }
 
 /// The tenants that may use the same edges.
@@ -28,6 +30,7 @@ struct Usable {
 struct Group {
     allowed: Arc<BTreeSet<Label>>,
     behind: Arc<Behind>,
+    confined: Option<Arc<Confined>>,
     routes: Arc<Routes>,
     tenants: BTreeSet<TenantKey>,
 }
@@ -116,8 +119,9 @@ impl Routing {
             if let Some(known) = self.groups.remove(&usable) {
                 tenants.extend(known.tenants);
             }
-            let behind = Arc::new(behind_edges(mesh, &allowed, &usable.own));
-            let mut group = Group { allowed, behind, routes: Arc::default(), tenants };
+            let confined = usable.confining.and_then(|tenant| confined_brokers(mesh, tenant));
+            let behind = Arc::new(behind_edges(mesh, &allowed, &usable.own, confined.as_deref()));
+            let mut group = Group { allowed, behind, confined, routes: Arc::default(), tenants };
             let mut routes = routes_over(mesh, &usable, &group, &incarnations);
             let mut seen: Option<Arc<Routes>> = None;
             for before in group.tenants.iter().map(|tenant| mesh.tables.routes(*tenant)) {
@@ -144,13 +148,20 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
     let own = own.map(|state| state.edge.key()).collect();
     if unguarded {
         let all = Arc::new(mesh.topology.edges().map(|(name, ..)| name.clone()).collect());
-        return Some((Usable { allowed: usize::MAX, own, excluded: BTreeSet::new() }, all));
+        return Some((Usable { allowed: usize::MAX, own, excluded: BTreeSet::new(), confining: None }, all));
     }
     let Carried { edges, number } = mesh.carried.get(&tenant)?;
     // Announced exclusions of this broker's own edges are ignored, because it knows their state directly.
     let is_own = |edge: &Label| mesh.topology.ends(edge).is_some_and(|ends| ends.contains(&mesh.topology.own()));
     let excluded = presences.excluded(tenant).filter(|edge| !is_own(edge)).collect();
-    Some((Usable { allowed: *number, own, excluded }, Arc::clone(edges)))
+    let section = mesh.tables.tenants.by_key(tenant)?.section();
+    let confining = (!section.sites().is_empty() && section.confines_sites()).then_some(tenant);
+    Some((Usable { allowed: *number, own, excluded, confining }, Arc::clone(edges)))
+}
+
+fn confined_brokers(mesh: &Mesh, tenant: TenantKey) -> Option<Arc<Confined>> {
+    let confinement = mesh.tables.tenants.by_key(tenant)?.section().confinement()?;
+    Some(Arc::new(Confined::new(confinement, mesh.topology.brokers(), mesh.topology.own())))
 }
 
 /// Returns the next hops over edges that are allowed, not excluded, and up.
@@ -162,9 +173,10 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
         Some(_) => known.or(Some(1)),
         None => known,
     });
-    let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links);
+    let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links, group.confined.as_deref());
     Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
         .with_terms(mesh.topology.terms())
+        .with_confined(group.confined.clone())
         .with_cuts(mesh.topology.own(), planned(mesh, usable, &group.allowed))
 }
 
@@ -185,11 +197,16 @@ fn planned<'m>(
 
 /// Returns the brokers from which messages can arrive over each edge of this node. Edges that are down or excluded count, too,
 /// because they may have been in use when a message was sent.
-fn behind_edges(mesh: &Mesh, allowed: &BTreeSet<Label>, carrying: &BTreeSet<EdgeKey>) -> Behind {
+fn behind_edges(
+    mesh: &Mesh,
+    allowed: &BTreeSet<Label>,
+    carrying: &BTreeSet<EdgeKey>,
+    confined: Option<&Confined>,
+) -> Behind {
     let may = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
     let own = mesh.edges.iter().filter(may).map(|(key, _)| *key).collect();
     let links = links(mesh, allowed, &BTreeSet::new(), &own, |_, _| Some(1));
-    behind(mesh.topology.brokers().len(), mesh.topology.own(), &links)
+    behind(mesh.topology.brokers().len(), mesh.topology.own(), &links, confined)
 }
 
 /// Returns the edges that may be used, with their costs; this node's own only where they carry the tenants now.

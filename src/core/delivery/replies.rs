@@ -113,6 +113,12 @@ impl ReplyRoutes {
         true
     }
 
+    /// Returns the broker that has asked with a reply subject. The route may have expired since the last sweep.
+    #[must_use]
+    pub fn origin_of(&self, subject: &str) -> Option<BrokerIndex> {
+        self.held.lock().routes.get(subject).map(|(route, _)| route.origin)
+    }
+
     /// Returns true if there are no routes.
     pub fn is_empty(&self) -> bool {
         self.len.load(Ordering::Acquire) == 0

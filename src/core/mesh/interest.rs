@@ -33,6 +33,7 @@ mod members;
 pub mod presence;
 pub(crate) mod pulled;
 pub mod stream;
+mod views;
 
 pub use members::Members;
 

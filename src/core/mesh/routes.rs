@@ -9,13 +9,18 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
+use crate::access::bundle::Region;
+use crate::guard::{Guard, off};
 use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, MISSED_MS_MAX};
 use crate::mesh::edge::{Edge, EdgeKey};
 use crate::name::NodeId;
+use crate::name::RawName;
 use crate::time::Time;
 
+mod confined;
 mod cuts;
 
+pub use confined::Confined;
 pub use cuts::Cuts;
 pub(crate) use cuts::PlannedEdge;
 
@@ -147,6 +152,7 @@ pub struct Routes {
     /// Brokers that became unreachable a short time ago, each with the time of the loss.
     missed: BTreeMap<BrokerIndex, Time>,
     cuts: Cuts,
+    confined: Option<Arc<Confined>>,
 }
 
 impl Routes {
@@ -161,6 +167,32 @@ impl Routes {
     pub(crate) fn with_cuts<'e>(self, own: BrokerIndex, edges: impl Iterator<Item = PlannedEdge<'e>>) -> Self {
         let cuts = Cuts::find(edges, |broker| broker == own || self.hop(broker).is_some());
         Self { cuts, ..self }
+    }
+
+    /// Adds the confined brokers of the one tenant that has these routes.
+    #[must_use]
+    pub(crate) fn with_confined(self, confined: Option<Arc<Confined>>) -> Self {
+        Self { confined, ..self }
+    }
+
+    /// Returns the confined brokers, if the tenant has any.
+    #[inline]
+    pub const fn confined(&self) -> Option<&Arc<Confined>> {
+        self.confined.as_ref()
+    }
+
+    /// Returns the region of a broker, if that is confined and not this broker's own.
+    #[inline]
+    #[must_use]
+    pub fn confined_region(&self, broker: BrokerIndex) -> Option<Region<'_>> {
+        self.confined.as_ref()?.region_of(broker)
+    }
+
+    /// Returns false if a broker is confined, and its subscribers must not get a name.
+    #[inline]
+    #[must_use]
+    pub fn may_read(&self, broker: BrokerIndex, name: RawName<'_>) -> bool {
+        self.confined_region(broker).is_none_or(|region| region.may_read(name) || off(Guard::Inwards))
     }
 
     /// Returns the brokers that are cut off.
@@ -232,6 +264,7 @@ impl Routes {
             && self.cuts.is_same(&other.cuts)
             && self.incarnations == other.incarnations
             && self.terms == other.terms
+            && self.confined == other.confined
     }
 
     /// Returns the next hop towards `broker`; `None` for this node and for unreachable brokers.
@@ -299,6 +332,13 @@ pub struct RouteEdge {
     pub own: Option<Arc<Edge>>,
 }
 
+impl RouteEdge {
+    /// Returns an edge for a search that asks only which brokers are joined.
+    pub(crate) const fn between([a, b]: [BrokerIndex; 2]) -> Self {
+        Self { a, b, cost: 1, own: None }
+    }
+}
+
 /// Edges at each broker.
 struct Adjacency<'l>(Vec<Vec<(BrokerIndex, &'l RouteEdge)>>);
 
@@ -337,9 +377,9 @@ struct Path {
 }
 
 /// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question. Among paths
-/// of equal cost, the one whose first edge has the lesser name wins.
+/// of equal cost, the one whose first edge has the lesser name wins. No path leads through a confined region.
 #[must_use]
-pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Vec<Option<Hop>> {
+pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> Vec<Option<Hop>> {
     let adjacency = Adjacency::new(brokers, links);
     let mut exits = Vec::new();
     for (to, link) in adjacency.of(own) {
@@ -363,7 +403,7 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Vec<Opt
         }
         *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost });
         for (next, link) in adjacency.of(path.to) {
-            if *next != own {
+            if *next != own && confined.is_none_or(|confined| confined.may_pass(own, path.to, *next)) {
                 paths.push(Reverse(Path { cost: path.cost.saturating_add(link.cost), exit: path.exit, to: *next }));
             }
         }
@@ -373,13 +413,13 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Vec<Opt
 
 /// Computes the possible origins of the messages that arrive over each of this node's edges, if they may use `links`.
 #[must_use]
-pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Behind {
+pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> Behind {
     let adjacency = Adjacency::new(brokers, links);
     let mut behind = Behind::default();
     for (peer, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
-            behind.from.insert(edge.key(), reach(*peer, Some(own), &adjacency));
-            behind.without.insert(edge.key(), reach(own, Some(*peer), &adjacency));
+            behind.from.insert(edge.key(), reach_from(own, *peer, &adjacency, confined));
+            behind.without.insert(edge.key(), reach_from(*peer, own, &adjacency, confined));
         }
     }
     behind
@@ -387,12 +427,12 @@ pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge]) -> Behind {
 
 /// Returns true if `links` have a path between two brokers.
 pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[RouteEdge]) -> bool {
-    reach(from, None, &Adjacency::new(brokers, links)).get(to.0 as usize) == Some(&true)
+    reach(from, &Adjacency::new(brokers, links), |_, _| true).get(to.0 as usize) == Some(&true)
 }
 
 /// Returns the brokers that `links` join with `from`, including itself.
 pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[RouteEdge]) -> BTreeSet<BrokerIndex> {
-    let seen = reach(from, None, &Adjacency::new(brokers, links));
+    let seen = reach(from, &Adjacency::new(brokers, links), |_, _| true);
     (0..).map(BrokerIndex).zip(seen).filter_map(|(broker, is_seen)| is_seen.then_some(broker)).collect()
 }
 
@@ -401,16 +441,32 @@ fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIn
     sets.get(&edge).and_then(|set| set.get(index)).copied().unwrap_or(false)
 }
 
-/// Returns the brokers that `from` can reach without passing `without`, including itself.
-fn reach(from: BrokerIndex, without: Option<BrokerIndex>, adjacency: &Adjacency<'_>) -> Vec<bool> {
+/// Returns the brokers that `start` can reach over its neighbour `first`, including that one.
+fn reach_from(
+    start: BrokerIndex,
+    first: BrokerIndex,
+    adjacency: &Adjacency<'_>,
+    confined: Option<&Confined>,
+) -> Vec<bool> {
+    reach(first, adjacency, |from, to| {
+        to != start && confined.is_none_or(|confined| confined.may_pass(start, from, to))
+    })
+}
+
+/// Returns the brokers that `from` can reach by the steps that `may_step` allows, including itself.
+fn reach(
+    from: BrokerIndex,
+    adjacency: &Adjacency<'_>,
+    may_step: impl Fn(BrokerIndex, BrokerIndex) -> bool,
+) -> Vec<bool> {
     let mut seen = vec![false; adjacency.0.len()];
     let mut stack = vec![from];
     while let Some(broker) = stack.pop() {
         match seen.get_mut(broker.0 as usize) {
-            Some(mark) if !*mark && Some(broker) != without => *mark = true,
+            Some(mark) if !*mark => *mark = true,
             _ => continue,
         }
-        stack.extend(adjacency.of(broker).iter().map(|(to, _)| *to));
+        stack.extend(adjacency.of(broker).iter().map(|(to, _)| *to).filter(|to| may_step(broker, *to)));
     }
     seen
 }

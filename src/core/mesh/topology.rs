@@ -26,6 +26,7 @@ mod certify;
 pub(crate) mod digest;
 mod home;
 mod incarnation;
+mod inventory;
 mod notice;
 mod observer;
 mod own;
@@ -142,6 +143,10 @@ struct OwnEdge {
     disagrees: bool,
     /// Items that the neighbour must still receive.
     dirty: BTreeSet<Item>,
+    /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
+    inventory: Vec<u64>,
+    /// Time at which the bridge came up.
+    up_since: Time,
     /// Messages for this neighbour. They are sent before the items in `dirty`.
     messages: Vec<LinkMessage>,
     /// Time of the last announcement of the cost.
@@ -171,6 +176,11 @@ pub enum NeighbourMessage {
         digest: Digest,
         /// True if it answers another digest.
         answer: bool,
+    },
+    /// Records that this side has. It precedes each digest with buckets.
+    Inventory {
+        /// Their hashes.
+        hashes: Vec<u64>,
     },
     /// Digest of this side's presence records of all tenants that the edge carries.
     Presence {
@@ -327,6 +337,8 @@ impl Topology {
             returned: None,
             disagrees: false,
             dirty: BTreeSet::new(),
+            inventory: Vec::new(),
+            up_since: Time(0),
             messages: Vec::new(),
             cost_announced: None,
         };
@@ -426,7 +438,10 @@ impl Topology {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return Vec::new() };
         let mut out = std::mem::take(&mut own.messages);
         while out.len() < max {
-            let Some(item) = own.dirty.pop_first() else { break };
+            let Some(item) = self.own_edges.get_mut(&key).and_then(|own| own.dirty.pop_first()) else { break };
+            if self.is_listed(key, item) {
+                continue;
+            }
             let record = match item {
                 Item::Key(broker) => self.keys.get(&broker).cloned().map(LinkRecord::Key),
                 Item::State(place) => self

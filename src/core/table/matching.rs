@@ -400,6 +400,9 @@ impl<'t> Search<'t> {
         if let Some(group) = interest.queue.as_ref().and_then(HomeGroup::of) {
             return self.found.matched.homes.push((Some(interest.broker), group));
         }
+        if !self.table.routes.may_read(interest.broker, self.raw) {
+            return;
+        }
         if !self.is_wanted(interest.broker) {
             return self.note_unreached(interest);
         }
@@ -454,7 +457,10 @@ impl<'t> Search<'t> {
             let is_lost =
                 routes.is_remembered(*broker) && !known.contains(broker) && !self.found.brokers.contains(broker);
             // Few subscribers want replies or advisories, and each connection would count as a loss.
-            is_lost && may_be_stored(self.raw) && !self.raw.is_advisory(self.class)
+            is_lost
+                && may_be_stored(self.raw)
+                && !self.raw.is_advisory(self.class)
+                && routes.may_read(*broker, self.raw)
         };
         let presumed: Vec<BrokerIndex> = self.table.unsynced().iter().copied().filter(is_presumed).collect();
         let mut copies = known.len() + presumed.len();
@@ -470,11 +476,12 @@ impl<'t> Search<'t> {
 
     fn finish(mut self) -> Match {
         let unreached = self.take_unreached();
-        let Self { table, found, section, .. } = self;
+        let Self { table, found, section, raw, .. } = self;
         let Found { mut matched, mut brokers, mut responding, .. } = found;
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
-        let unsynced: Vec<BrokerIndex> = unsynced.copied().collect();
+        let unsynced: Vec<BrokerIndex> =
+            unsynced.copied().filter(|broker| table.routes.may_read(*broker, raw)).collect();
         if let Some(terms) = &section.streams {
             // A broker that stands by would refuse every request, even one that a subscriber answers.
             let may_store = |broker: &&BrokerIndex| !terms.home.is_cell() || table.routes.term(**broker).is_some();

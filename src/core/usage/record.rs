@@ -242,6 +242,14 @@ impl Record {
         Day(self.heading.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
     }
 
+    /// Removes the rows of the tenants for which `is_removed` returns true. Returns these tenants.
+    pub fn remove_tenants(&mut self, is_removed: impl Fn(&str) -> bool) -> BTreeSet<String> {
+        let removed: BTreeSet<_> =
+            self.rows.keys().map(|(tenant, _)| tenant).filter(|tenant| is_removed(tenant)).cloned().collect();
+        self.rows.retain(|(tenant, _), _| !removed.contains(tenant));
+        removed
+    }
+
     /// Returns the better of two versions of a record. The one that a restored broker has ended may lack counts that the other has.
     #[must_use]
     pub fn merged(self, other: Self) -> Self {

@@ -10,10 +10,12 @@
 //! A section may cross an edge only if local configuration allows its tenant there, and if the section names the edge. The
 //! previous version of the section counts, too.
 
+mod patches;
+
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::access::bundle::{Holding, SectionDigest};
+use glocal_core::access::bundle::{Holding, SectionDigest, SignedHead};
 use glocal_core::limits::{BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX, BUNDLE_TRANSFER_MS_MAX};
 use glocal_core::name::{Label, TenantId};
 use glocal_core::time::Time;
@@ -77,6 +79,7 @@ pub struct Gossip {
     requests: VecDeque<[u8; 32]>,
     sending: Option<Sending>,
     out: VecDeque<Control>,
+    patches: patches::Patches,
     /// Number of requests for sections that this edge may not carry.
     pub refused: u64,
 }
@@ -100,6 +103,7 @@ impl Gossip {
             requests: VecDeque::new(),
             sending: None,
             out: VecDeque::new(),
+            patches: patches::Patches::default(),
             refused: 0,
         }
     }
@@ -110,6 +114,7 @@ impl Gossip {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
+            self.patches.requested.clear();
             let notice = BundleNotice { epoch: signed.head.epoch, version: signed.head.version, digest: signed.digest };
             self.out.push_back(notice.into());
         }
@@ -275,10 +280,7 @@ impl Gossip {
     fn read(&mut self, digest: &[u8; 32], holding: &Holding, configured: impl Fn(&TenantId) -> bool) -> Option<Bytes> {
         let signed = holding.signed();
         if *digest == signed.digest {
-            let certificate = signed.certificate.to_vec();
-            let head = signed.bytes.to_vec();
-            let envelope = Envelope::new(certificate, head, signed.signature.to_vec(), Vec::new());
-            return envelope.encode().ok().map(Bytes::from);
+            return Some(self.patched_head(*digest, head_file(signed)?));
         }
 
         // Checked again, because the peer may request any digest of the head, offered or not.
@@ -287,7 +289,7 @@ impl Gossip {
             self.refused += 1;
             return None;
         }
-        Some(piece.bytes.clone())
+        Some(self.patched_section(piece))
     }
 
     fn received(&mut self, digest: &[u8; 32]) {
@@ -328,6 +330,13 @@ impl Gossip {
         self.out.retain(|control| !matches!(control, Control::BundleGet(_)));
         self.out.push_back(BundleGet { digests }.into());
     }
+}
+
+/// Returns a bundle file with a head and no sections.
+fn head_file(signed: &SignedHead) -> Option<Bytes> {
+    let envelope =
+        Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), Vec::new());
+    envelope.encode().ok().map(Bytes::from)
 }
 
 #[cfg(test)]

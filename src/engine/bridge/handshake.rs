@@ -11,7 +11,8 @@ use glocal_core::limits::{ALLOWED_SET_MACS_MAX, TENANTS_MAX};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::name::NodeId;
 use glocal_wire::control::{
-    AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURE_DELTAS, FEATURE_PATH_PROBE, PROTOCOL_VERSION,
+    AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURE_DELTAS, FEATURE_INVENTORY, FEATURE_PATCHES, FEATURE_PATH_PROBE,
+    PROTOCOL_VERSION,
 };
 
 use crate::shared::Shared;
@@ -81,7 +82,11 @@ impl HandshakeError {
 pub fn hello(shared: &Shared, edge: &Edge, dial: u64) -> BridgeHello {
     BridgeHello {
         versions: vec![PROTOCOL_VERSION],
-        features: FEATURE_PATH_PROBE | FEATURE_DELTAS | if edge.is_dedicated() { FEATURE_DEDICATED } else { 0 },
+        features: FEATURE_PATH_PROBE
+            | FEATURE_DELTAS
+            | FEATURE_INVENTORY
+            | FEATURE_PATCHES
+            | if edge.is_dedicated() { FEATURE_DEDICATED } else { 0 },
         fabric: shared.fabric.to_string(),
         node: shared.node.to_string(),
         incarnation: shared.incarnation(),

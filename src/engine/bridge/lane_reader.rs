@@ -36,6 +36,7 @@ use crate::message::sender::{Delivered, Sender};
 use crate::shared::Shared;
 
 mod behind;
+mod confined;
 mod forgotten;
 mod frames;
 mod incoming;

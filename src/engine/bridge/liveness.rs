@@ -74,11 +74,17 @@ impl Liveness {
         }
     }
 
+    /// Returns the time since the last call of [`Self::check`].
+    #[must_use]
+    pub fn passed_micros(&self, now: Time) -> u64 {
+        now.micros_since(self.checked)
+    }
+
     /// Returns the time since the last call of [`Self::check`] in which no answer could be read, because this process did
     /// not run or the link has stalled.
     #[must_use]
     pub fn pause_micros(&self, now: Time) -> u64 {
-        let passed = now.micros_since(self.checked);
+        let passed = self.passed_micros(now);
         let is_stalled = self.silent_micros > 2 * KEEP_ALIVE_MS * 1000;
         if is_stalled { passed } else { passed.saturating_sub(LIVENESS_GAP_MS_MAX * 1000) }
     }
@@ -187,6 +193,15 @@ impl PathProbes {
     pub fn excuse(&mut self, pause_micros: u64) {
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             asked.left = asked.left.map(|left| left.plus_micros(pause_micros));
+        }
+    }
+
+    /// Counts bytes written to the control stream. They leave before all probes that still wait.
+    pub fn overtake(&mut self, bytes: usize) {
+        let bytes = bytes as u64;
+        self.written = self.written.saturating_add(bytes);
+        for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
+            asked.left_at = asked.left_at.saturating_add(bytes + bytes / 4);
         }
     }
 
@@ -396,5 +411,17 @@ mod tests {
         assert_eq!(path.ask(1_200_100, ms(23_000)), [(0, 2)]);
         assert!(!path.is_stuck(1_200_100, 0, ms(23_000)));
         assert!(path.is_stuck(1_200_100, 0, ms(25_000)));
+    }
+
+    #[test]
+    fn a_probe_behind_link_state_has_not_left() {
+        let mut probes = PathProbes::new(0, 1);
+        probes.wrote(0, 100);
+        assert_eq!(probes.ask(0, Time(0)).len(), 1);
+        probes.overtake(100_000);
+        let second = |number: u64| Time(number * 1_000_000);
+        // The link carries 16 kB a second.
+        assert!((0..=9).all(|number| !probes.is_stuck(number * 16_000, 1000, second(number))));
+        assert!(probes.is_stuck(160_000, 1000, second(10)));
     }
 }

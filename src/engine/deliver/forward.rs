@@ -3,10 +3,11 @@
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{TARGETS_BYTES_MAX, TARGETS_MAX};
 use glocal_core::mesh::edge::Edge;
-use glocal_core::mesh::routes::Routes;
+use glocal_core::mesh::routes::{Confined, Routes};
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
+use crate::deliver::confined::may_enter;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 
@@ -21,6 +22,9 @@ pub(crate) fn relay_to(
     message: &Message<'_>,
     batch: &mut Batch,
 ) -> usize {
+    if let Some(confined) = routes.confined() {
+        keep_out(confined, &mut targets, message, batch);
+    }
     let counters = message.counters();
     let mut reached = 0;
     while let Some(first) = targets.first() {
@@ -39,6 +43,22 @@ pub(crate) fn relay_to(
         reached += relay_over(shared, routes, &hop.edge, &behind_hop, message, batch);
     }
     reached
+}
+
+/// Removes the confined targets that must not get a message.
+#[cold]
+fn keep_out(
+    confined: &Confined,
+    targets: &mut SmallVec<[TargetGroups<'_>; 4]>,
+    message: &Message<'_>,
+    batch: &mut Batch,
+) {
+    let (allowed, forbidden): (_, SmallVec<[TargetGroups<'_>; 4]>) =
+        std::mem::take(targets).into_iter().partition(|target| may_enter(confined, target.broker, message));
+    *targets = allowed;
+    if !forbidden.is_empty() {
+        batch.refuse(&forbidden, message, DropReason::Confined);
+    }
 }
 
 /// Collects one copy for an edge that allows the tenant, in as many frames as its targets need. Returns the number of

@@ -6,7 +6,7 @@ use glocal_core::access::bundle::Extent;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::mqtt::message::Message;
-use glocal_core::name::{Class, Destination, Filter, Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
+use glocal_core::name::{Class, Destination, Filter, Label, REPLY_TOKEN, RawFilter, RawName, SiteName, TenantId};
 use glocal_core::policy::{DenyLine, Read, Rule, Write};
 use glocal_core::sender;
 use glocal_core::tenant::Tenant;
@@ -56,6 +56,12 @@ impl Caller {
         let section = self.tenant.section();
         let store = shared.brokers().name(self.sender.origin()).and_then(|node| section.store_at(node));
         self.check_store(shared).is_ok() && store.is_some_and(|store| store.site.is_none())
+    }
+
+    /// Returns the site at whose broker the message has entered.
+    #[must_use]
+    pub fn site(&self, shared: &Shared) -> Option<SiteName> {
+        self.tenant.section().store_at(shared.brokers().name(self.sender.origin())?)?.site.cloned()
     }
 
     /// Returns the tenant of the message.

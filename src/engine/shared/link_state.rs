@@ -17,7 +17,14 @@ use crate::message::encoder::append;
 /// Queue of frames for the control stream of a bridge. It is short: further messages wait in the topology, where newer
 /// states replace older ones.
 #[derive(Debug, Default)]
-pub struct Outbox(VecDeque<Bytes>);
+pub struct Outbox(VecDeque<Queued>);
+
+#[derive(Debug)]
+struct Queued {
+    frame: Bytes,
+    /// Features that the peer needs to read the frame.
+    features: u64,
+}
 
 impl Lanes for Outbox {
     fn is_empty(&self) -> bool {
@@ -33,14 +40,21 @@ impl Outbox {
 
     /// Appends one message.
     pub fn push(&mut self, message: LinkMessage) {
+        let is_inventory = matches!(message, LinkMessage::Neighbour(NeighbourMessage::Inventory { .. }));
+        let features = if is_inventory { wire::FEATURE_INVENTORY } else { 0 };
         let mut frame = BytesMut::new();
         append(&mut frame, &to_wire(message));
-        self.0.push_back(frame.freeze());
+        self.0.push_back(Queued { frame: frame.freeze(), features });
     }
 
     /// Takes all frames.
     pub fn take(&mut self) -> Vec<Bytes> {
-        self.0.drain(..).collect()
+        self.take_for(u64::MAX)
+    }
+
+    /// Does the same for a peer with these features, and drops the frames that it cannot read.
+    pub fn take_for(&mut self, features: u64) -> Vec<Bytes> {
+        self.0.drain(..).filter(|queued| queued.features & !features == 0).map(|queued| queued.frame).collect()
     }
 
     /// Drops all frames after the loss of the bridge.
@@ -62,6 +76,7 @@ pub fn to_wire(message: LinkMessage) -> Control {
         LinkMessage::Neighbour(NeighbourMessage::Digest { digest, answer }) => {
             wire::LinkDigest { root: digest.root, buckets: digest.buckets, answer }.into()
         }
+        LinkMessage::Neighbour(NeighbourMessage::Inventory { hashes }) => wire::LinkInventory { hashes }.into(),
         LinkMessage::Neighbour(NeighbourMessage::Presence { root }) => wire::PresenceRoot { root }.into(),
         LinkMessage::Record(LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })) => {
             wire::LinkKey { node: node.to_string(), incarnation, key, chain, signature }.into()
@@ -117,6 +132,7 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
         Control::LinkDigest(wire::LinkDigest { root, buckets, answer }) => {
             neighbour(NeighbourMessage::Digest { digest: Digest { root, buckets }, answer })
         }
+        Control::LinkInventory(wire::LinkInventory { hashes }) => neighbour(NeighbourMessage::Inventory { hashes }),
         Control::PresenceRoot(wire::PresenceRoot { root }) => neighbour(NeighbourMessage::Presence { root }),
         Control::LinkKey(wire::LinkKey { node, incarnation, key, chain, signature }) => {
             Ok(of_node(&node, |node| LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })))

@@ -250,6 +250,7 @@ fn read_tenants<'a>(
             mqtt: mqtt.terms(),
             retained: mqtt.retained(),
             compress: table.flag("compress"),
+            confines_sites: table.flag("confine_sites").unwrap_or(false),
             ca: read_ca(table),
             sealed_at: read_sealed_at(table, nodes),
             owner_only_replies: table.flag("owner_only_replies").unwrap_or(false),

@@ -20,7 +20,7 @@ use crate::plan::values::each;
 use crate::words::quoted;
 
 /// Keys of the file that concern the tenant's part of the bundle.
-const KEYS: [&str; 6] = ["base", "owner_only_replies", "unlisted", "rule", "grant", "revocation"];
+const KEYS: [&str; 7] = ["base", "owner_only_replies", "unlisted", "confine_sites", "rule", "grant", "revocation"];
 
 /// The tenant's part in a file.
 #[derive(Debug)]
@@ -69,9 +69,10 @@ fn read_part(root: &Reader<'_>) -> TenantPart {
         read_rules(table, region.as_ref(), PlanOrigin::New)
     });
     let closing = read_unlisted(root).then(AgentRule::closing);
+    let confining = AgentRule::confining().filter(|_| root.flag("confine_sites") == Some(true));
     TenantPart {
         owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
-        rules: rules.into_iter().chain(closing).flatten().collect(),
+        rules: rules.into_iter().chain(closing).flatten().chain(confining).collect(),
         grants: each(root, "grant", GRANTS_MAX, |table| {
             read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, PlanOrigin::New)
         }),
@@ -103,7 +104,10 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     if is_closed {
         text.push_str("unlisted = \"deny\"\n");
     }
-    for rule in part.rules.iter().filter(|rule| !(is_closed && rule.is_closing())) {
+    if part.rules.iter().any(AgentRule::is_confining) {
+        text.push_str("confine_sites = true\n");
+    }
+    for rule in part.rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())) {
         let region = rule.region.as_ref().map(Label::as_str);
         let agent = rule.agent_text();
         let [effect, access, filter] = [rule.effect(), rule.access(), rule.filter.as_str()].map(Some);

@@ -1,6 +1,7 @@
 //! Reads and writes frames on the QUIC control stream between two brokers. It carries hellos, allowed tenants, link state and the
 //! *bundle*, the fabric's signed rules. It has the highest priority and small frames.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -31,7 +32,10 @@ pub(super) struct ControlStream {
 }
 
 /// Sending half of a control stream. Frames of concurrent callers are written one after the other.
-pub(super) struct ControlWriter(Mutex<quinn::SendStream>);
+pub(super) struct ControlWriter {
+    stream: Mutex<quinn::SendStream>,
+    written_bytes: AtomicUsize,
+}
 
 /// Receiving half of a control stream, with the bytes of unfinished frames.
 pub(super) struct ControlReader {
@@ -55,7 +59,7 @@ impl ControlStream {
         // This fails only if the stream is closed. The next write then reports it.
         let _ = send.set_priority(CONTROL_PRIORITY);
         let reader = ControlReader { stream, buffer: BytesMut::new(), limits: FrameLimits::BEFORE_HELLO };
-        Self { writer: ControlWriter(Mutex::new(send)), reader }
+        Self { writer: ControlWriter { stream: Mutex::new(send), written_bytes: AtomicUsize::new(0) }, reader }
     }
 
     /// Allows larger frames, because the hello has arrived.
@@ -84,15 +88,21 @@ impl ControlWriter {
     pub(super) async fn send_last(&mut self, control: &Control) {
         // The peer may not read any more.
         let sent = self.send(control).await.is_ok();
-        let stream = self.0.get_mut();
+        let stream = self.stream.get_mut();
         if sent && stream.finish().is_ok() {
             let _ = tokio::time::timeout(LAST_FRAME, stream.stopped()).await;
         }
     }
 
+    /// Returns the number of bytes that were written since the last call.
+    pub(super) fn take_written(&self) -> usize {
+        self.written_bytes.swap(0, Ordering::Relaxed)
+    }
+
     /// Sends encoded frames.
     pub(super) async fn write(&self, frames: &mut [Bytes]) -> Result<(), Ended> {
-        self.0.lock().await.write_all_chunks(frames).await.map_err(|error| match &error {
+        self.written_bytes.fetch_add(frames.iter().map(Bytes::len).sum(), Ordering::Relaxed);
+        self.stream.lock().await.write_all_chunks(frames).await.map_err(|error| match &error {
             quinn::WriteError::ConnectionLost(lost) => self::lost(lost),
             other => Ended::new(Failure::Closed, other),
         })
@@ -102,6 +112,11 @@ impl ControlWriter {
 impl ControlReader {
     /// Returns the next frame. Cancel-safe.
     pub(super) async fn receive(&mut self) -> Result<Control, Ended> {
+        self.receive_slowly(|| ()).await
+    }
+
+    /// Does the same, and calls `on_part` whenever the frame has grown, but is still incomplete.
+    pub(super) async fn receive_slowly(&mut self, on_part: impl Fn()) -> Result<Control, Ended> {
         loop {
             match next_frame(&self.buffer, &self.limits).map_err(|error| version::of_bad_frame(&error))? {
                 Next::Control { kind, body, frame_bytes } => {
@@ -114,11 +129,16 @@ impl ControlReader {
                     }
                 }
                 Next::Data { .. } => return Err(Ended::new(Failure::Fault, "data on the control stream")),
-                Next::Need(_) => match self.stream.read_buf(&mut self.buffer).await {
-                    Ok(0) => return Err(Ended::new(Failure::Closed, "the control stream has ended")),
-                    Ok(_) => {}
-                    Err(error) => return Err(unread(&error)),
-                },
+                Next::Need(_) => {
+                    if !self.buffer.is_empty() {
+                        on_part();
+                    }
+                    match self.stream.read_buf(&mut self.buffer).await {
+                        Ok(0) => return Err(Ended::new(Failure::Closed, "the control stream has ended")),
+                        Ok(_) => {}
+                        Err(error) => return Err(unread(&error)),
+                    }
+                }
             }
         }
     }

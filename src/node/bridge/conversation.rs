@@ -37,6 +37,8 @@ pub(super) struct Conversation<'b> {
     pub(super) chain: &'b PeerChain,
     pub(super) usage: Usage,
     pub(super) path: &'b Path,
+    /// Features in the peer's hello.
+    pub(super) features: u64,
 }
 
 impl Conversation<'_> {
@@ -69,7 +71,7 @@ impl Conversation<'_> {
         writer: &ControlWriter,
         mut arrived: mpsc::Receiver<Control>,
     ) -> Result<Infallible, Ended> {
-        let Self { context, status, chain, usage, path } = *self;
+        let Self { context, status, chain, usage, path, features } = *self;
         let mut changes = context.changes.subscribe();
         // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's bundle.
         changes.mark_changed();
@@ -77,8 +79,9 @@ impl Conversation<'_> {
         recheck.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut link_state = LinkStateStream::new(follower.link());
         loop {
+            path.wrote_control(writer.take_written());
             tokio::select! {
-                mut frames = link_state.next() => writer.write(&mut frames).await?,
+                mut frames = link_state.next(features) => writer.write(&mut frames).await?,
                 Some(frame) = arrived.recv() => match frame {
                     Control::Ready(ready) => {
                         let ready = Command::EdgeReady { edge: status.edge().key(), lists: ready.tenants };
@@ -114,7 +117,7 @@ async fn read(
     arrivals: mpsc::Sender<Control>,
 ) -> Result<Infallible, Ended> {
     loop {
-        match reader.receive().await? {
+        match reader.receive_slowly(|| path.note_advance()).await? {
             Control::PathProbeAck(ack) => path.on_answer(ack.id, context.clock.now()),
             // The stream ends after this frame. Return the error itself, not the end of the stream.
             Control::BridgeError(error) => {
@@ -122,7 +125,7 @@ async fn read(
                 return Err(Ended::new(if is_clock { Failure::Clock } else { Failure::Closed }, error.text));
             }
             // The receiver is closed only when the bridge has ended.
-            other => drop(arrivals.send(other).await),
+            other => path.pass_on(arrivals.send(other)).await,
         }
     }
 }
@@ -150,8 +153,8 @@ impl<'l> LinkStateStream<'l> {
     }
 
     /// Waits for frames to send. Cancel-safe: frames are returned as soon as they are taken.
-    async fn next(&self) -> Vec<Bytes> {
-        poll_fn(|cx| match self.link.outbox().poll_drain(cx, |outbox| Some(outbox.take())) {
+    async fn next(&self, features: u64) -> Vec<Bytes> {
+        poll_fn(|cx| match self.link.outbox().poll_drain(cx, |outbox| Some(outbox.take_for(features))) {
             Poll::Ready(Some(frames)) => Poll::Ready(frames),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         })

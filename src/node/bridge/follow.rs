@@ -9,12 +9,13 @@ use std::sync::{Arc, Weak};
 
 use glocal_core::access::bundle::{Holding, Piece};
 use glocal_core::name::TenantId;
+use glocal_core::time::Time;
 use glocal_engine::bridge::allowance::Allowance;
 use glocal_engine::bridge::gossip::{Arrival, Gossip};
 use glocal_engine::driver::{Change, Command};
 use glocal_engine::shared::link::Link;
 use glocal_wire::bundle::Envelope;
-use glocal_wire::control::{AllowedApplied, Control};
+use glocal_wire::control::{AllowedApplied, Control, FEATURE_PATCHES};
 
 use super::allowed::own_macs;
 use super::control_stream::ControlWriter;
@@ -47,6 +48,7 @@ pub(super) struct Follower<'b> {
     excused: Option<(u64, u64)>,
     /// True if this end has asked for a metered edge in its dial; `None` if the peer has dialled.
     asked_metered: Option<bool>,
+    peer_takes_patches: bool,
 }
 
 impl<'b> Follower<'b> {
@@ -57,6 +59,7 @@ impl<'b> Follower<'b> {
         allowance: Allowance,
         tenants: Option<TenantConnections>,
         asked_metered: Option<bool>,
+        features: u64,
     ) -> Self {
         Self {
             context,
@@ -70,6 +73,7 @@ impl<'b> Follower<'b> {
             pieces: Vec::new(),
             excused: None,
             asked_metered,
+            peer_takes_patches: features & FEATURE_PATCHES != 0,
         }
     }
 
@@ -153,11 +157,19 @@ impl<'b> Follower<'b> {
         if is_reconfigured || self.holding.as_ptr() != Arc::as_ptr(&holding) {
             self.check_timing(&holding)?;
             self.holding = Arc::downgrade(&holding);
-            self.gossip.look(&holding, configured(context, self.link), now);
+            self.tell_of(&holding, now);
         } else {
             self.gossip.tick(&holding, now);
         }
         Ok(())
+    }
+
+    /// Queues what the peer must hear of the bundle in force.
+    fn tell_of(&mut self, holding: &Arc<Holding>, now: Time) {
+        self.gossip.look(holding, configured(self.context, self.link), now);
+        if self.peer_takes_patches {
+            self.gossip.note_base(holding);
+        }
     }
 
     /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot change its timers.
@@ -202,12 +214,13 @@ impl<'b> Follower<'b> {
                     self.excused = Some(ours);
                     self.link.edge().excuse(now);
                 }
-                self.gossip.look(&holding, configured(context, self.link), now);
+                self.tell_of(&holding, now);
             }
             Control::SectionOffer(offer) => self.gossip.on_offer(&offer, &holding, now),
             Control::BundleGet(get) => self.gossip.on_get(get).map_err(fault)?,
             Control::BundlePart(part) => {
-                if let Some(arrival) = self.gossip.on_part(part, now).map_err(fault)? {
+                let arrival = self.gossip.on_part(part, now).map_err(fault)?;
+                if let Some(arrival) = arrival.and_then(|arrival| self.gossip.restore(arrival, &holding)) {
                     self.on_arrival(arrival).await;
                 }
                 if self.gossip.is_quiet() || self.pieces.len() >= PIECES {

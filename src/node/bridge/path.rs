@@ -6,9 +6,12 @@
 //!
 //! Probes in the data streams detect half-dead peers. The writer puts them into the streams that it uses. The peer's
 //! readers pass them to its control stream, which answers. A peer that does not support probes receives none.
+//!
+//! On a slow link, an answer can wait for seconds behind link state. So the probes' clock pauses while other control frames arrive.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -54,6 +57,10 @@ pub(super) struct Path {
     probes: Option<Mutex<PathProbes>>,
     answers: mpsc::Sender<u64>,
     is_silent: watch::Sender<bool>,
+    /// True if the control stream has brought other bytes than answers since the last check.
+    has_advanced: AtomicBool,
+    /// True while the control stream is not read, because too many of its frames wait.
+    is_unread: AtomicBool,
     /// `bridge_grace_ms`.
     grace_ms: u64,
     is_metered: bool,
@@ -74,7 +81,17 @@ impl Path {
         let probes = if is_metered { probes.metered() } else { probes };
         let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(probes));
         let is_silent = watch::Sender::new(false);
-        (Self { connection: connection.clone(), probes, answers, is_silent, grace_ms, is_metered }, to_answer)
+        let path = Self {
+            connection: connection.clone(),
+            probes,
+            answers,
+            is_silent,
+            has_advanced: AtomicBool::new(false),
+            is_unread: AtomicBool::new(false),
+            grace_ms,
+            is_metered,
+        };
+        (path, to_answer)
     }
 
     /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's state.
@@ -102,7 +119,9 @@ impl Path {
             sent = stats.udp_tx.bytes;
             arrived = stats.udp_rx.bytes;
             if let Some(probes) = &self.probes {
-                probes.lock().excuse(liveness.pause_micros(now));
+                let is_queued =
+                    self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);
+                probes.lock().excuse(if is_queued { liveness.passed_micros(now) } else { liveness.pause_micros(now) });
             }
             liveness.note_sent(awaiting_acks(&stats.frame_tx));
             let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);
@@ -167,6 +186,26 @@ impl Path {
         if let Some(probes) = &self.probes {
             probes.lock().wrote(stream, bytes);
         }
+    }
+
+    /// Notes that bytes were written to the control stream.
+    pub(super) fn wrote_control(&self, bytes: usize) {
+        if let Some(probes) = &self.probes {
+            probes.lock().overtake(bytes);
+        }
+    }
+
+    /// Notes that the control stream has brought a part of a frame that is no answer.
+    pub(super) fn note_advance(&self) {
+        self.has_advanced.store(true, Ordering::Relaxed);
+    }
+
+    /// Awaits the passing on of such a frame. No answer is read meanwhile.
+    pub(super) async fn pass_on(&self, passing: impl Future) {
+        self.is_unread.store(true, Ordering::Relaxed);
+        passing.await;
+        self.is_unread.store(false, Ordering::Relaxed);
+        self.note_advance();
     }
 
     /// Handles the peer's answer to a probe.

@@ -25,6 +25,12 @@ pub trait Records: fmt::Debug + Send + Sync {
     /// The reason why that is not known.
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
 
+    /// Returns a broker that would have to check the tenant's confined sites, and has not reported that it can. It reads files.
+    ///
+    /// # Errors
+    /// The reason why that is not known.
+    fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
+
     /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It reads files.
     fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation>;
 

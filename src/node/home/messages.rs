@@ -290,6 +290,10 @@ impl Rights for Checks {
         self.caller.is_home(&self.context.shared)
     }
 
+    fn site(&self) -> Option<glocal_core::name::SiteName> {
+        self.caller.site(&self.context.shared)
+    }
+
     fn store_awaits_import(&self) -> bool {
         self.context.streams.missing.is_undecided(self.caller.tenant().id())
     }

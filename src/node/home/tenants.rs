@@ -116,14 +116,15 @@ impl Task {
     /// can miss the bundle in between.
     fn was_away(&self, key: TenantKey) -> bool {
         let Some((tenant, _)) = self.terms(key) else { return false };
-        let site = self.sites(&tenant).own;
+        let site = self.store_in(&tenant.section()).and_then(|store| store.site.cloned());
         self.served.get(&key).is_some_and(|served| served.returns != tenant.returns() || served.site != site)
     }
 
     fn sites(&self, tenant: &Tenant) -> Sites {
         let section = tenant.section();
         let own = self.store_in(&section).and_then(|store| store.site.cloned());
-        Sites { own, all: section.sites().iter().map(|site| site.name.clone()).collect() }
+        let all = section.sites().iter().map(|site| site.name.clone()).collect();
+        Sites { own, all, confinement: section.confinement().map(Arc::new) }
     }
 
     /// Opens a tenant, or gives it its current terms. Returns false if this broker is none of its stores.

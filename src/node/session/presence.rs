@@ -41,6 +41,7 @@ impl Presence {
         let count = |reason: &Deny| tenant.counters().deny(Access::Read, *reason);
         tenant.seal().check_read().inspect_err(count)?;
         context.trust().check_pause(principal.tenant()).inspect_err(count)?;
+        context.trust().check_region(principal).inspect_err(count)?;
         let claim = NameClaim::new(tenant.memory(), principal.name_hash(), bytes);
         let claim = claim.ok_or_else(|| refused(Deny::Memory, true))?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));

@@ -16,6 +16,7 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
         return Err(Deny::CertRevoked);
     }
     context.trust().check_pause(principal.tenant())?;
+    context.trust().check_region(&principal)?;
     context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
 }
 

@@ -65,6 +65,11 @@ pub trait Rights: Send + Sync {
         false
     }
 
+    /// Returns the site at whose broker the message has entered. Unlike a name in its payload, the sender cannot choose it.
+    fn site(&self) -> Option<glocal_core::name::SiteName> {
+        None
+    }
+
     /// Returns true if the store that has got the message may have lost its streams, and the operator has not decided about them.
     fn store_awaits_import(&self) -> bool {
         false

@@ -100,6 +100,8 @@ pub(super) struct Sessions {
     peers: BTreeMap<Number, Box<Peer>>,
     /// Sites whose filters a restored home may lack, see `peers::unchecked`.
     unchecked: BTreeSet<Number>,
+    /// Rights of the confined sites at the last comparison of filters with them.
+    confinement: Option<std::sync::Arc<glocal_core::access::bundle::Confinement>>,
     last_number: Number,
     queues: Queues,
     trimming: Trimming,
@@ -132,6 +134,7 @@ impl Sessions {
             attached: BTreeMap::new(),
             peers: BTreeMap::new(),
             unchecked: BTreeSet::new(),
+            confinement: None,
             last_number: 0,
             queues: Queues::default(),
             trimming: Trimming::default(),

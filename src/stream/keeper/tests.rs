@@ -26,6 +26,7 @@ mod backlog;
 mod batches;
 mod buckets;
 mod changes;
+mod confined;
 mod copier;
 mod costs;
 mod counters;

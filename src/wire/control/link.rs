@@ -90,6 +90,13 @@ pub struct LinkDigest {
     pub answer: bool,
 }
 
+/// Records that the sender has, and so need not get. It precedes each [`LinkDigest`] with buckets.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LinkInventory {
+    /// Hash of each record.
+    pub hashes: Vec<u64>,
+}
+
 /// Notice that a broker has, or no longer has, an observer of all tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LinkObserver {

@@ -109,6 +109,7 @@ fn check_bridge(control: &Control) -> Checked {
         }
         // A digest is either the root alone or complete, because buckets are compared by position.
         Control::LinkDigest(body) => ensure("buckets", body.buckets.is_empty() || body.buckets.len() == BUCKETS),
+        Control::LinkInventory(body) => at_most("hashes", body.hashes.len(), glocal_core::limits::LINK_INVENTORY_MAX),
         Control::SectionOffer(SectionOffer { digests }) | Control::BundleGet(BundleGet { digests }) => {
             at_most("digests", digests.len(), BUNDLE_DIGESTS_MAX)
         }

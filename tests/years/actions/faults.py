@@ -4,7 +4,7 @@ from years.actions import action
 from years.actions.files import set_in_plan
 from years.books import TENANTS, TENANTS_AT, Fault
 from years.clock import DAY, MINUTE
-from years.machines import HUB, address_of
+from years.machines import HUB
 from years.world import CONTEXT_OF
 
 FAULTS_MAX = 2
@@ -69,13 +69,15 @@ def at_store(tenant, host):
 async def fill_quota(world, store):
     """A second stream has more than the whole quota."""
     tenant, host = store
-    # Only a publisher at a site's broker stores there.
-    server = "" if host == HUB else f" --server {address_of(host)}:32010"
-    await world.do(f"on hq stream create archive {at_store(*store)}")
-    await world.do(
-        f"truncate -s {ARCHIVE_BYTES} archive && on hq stream put archive.old --file archive {at_store(*store)}{server}"
-    )
-    world.books.count_publish(host, tenant, bytes(ARCHIVE_BYTES), is_sure=True)
+    await world.do(f"truncate -s {ARCHIVE_BYTES} archive")
+    if host == HUB:
+        await world.do(f"on hq stream create archive {at_store(*store)}")
+        await world.do(f"on hq stream put archive.old --file archive {at_store(*store)}")
+    else:
+        # A confined site serves no administrator of the hub, and only a bucket takes a message that enters elsewhere.
+        await world.do(f"on hq kv create archive {at_store(*store)}")
+        await world.do(f"on hq kv put archive old --file archive {at_store(*store)}")
+    world.books.count_publish(HUB, tenant, bytes(ARCHIVE_BYTES), is_sure=True)
     await set_quota(world, tenant, host, "256 KiB")
     begin(world, "quota", host, ABSENCE_DAYS_MAX, tenant=tenant)
 
@@ -120,7 +122,8 @@ async def repair(world, fault):
     elif fault.kind == "disk":
         await world.do(f"free_disk {host}")
     elif fault.kind == "quota":
-        await world.do(f"on hq stream delete archive --yes {at_store(fault.tenant, host)}")
+        deletion = "stream delete" if host == HUB else "kv delete --bucket"
+        await world.do(f"on hq {deletion} archive --yes {at_store(fault.tenant, host)}")
         await set_quota(world, fault.tenant, host, "1 GiB")
     else:
         await set_clock(world, host, 0)

@@ -44,6 +44,9 @@ pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Setti
     if let Some(terms) = &section.streams {
         add_quotas(&mut settings, terms);
         settings.insert("mqtt", mqtt_table(section, inherits_limits).into());
+        if section.extension(glocal_core::access::bundle::CONFINED_SITES).is_some() {
+            settings.insert("confine_sites", true.into());
+        }
         if section.compresses() == section.is_sealed() {
             settings.insert("compress", section.compresses().into());
         }

@@ -60,6 +60,9 @@ pub const PAUSED_SITES: u16 = 12;
 /// critical: a broker that does not know it has no such limits.
 pub(super) const RETAINED_LIMITS: u16 = 13;
 
+/// Type of the extension with which the plan [confines a tenant's sites](super::Confinement). It has no bytes. It is not critical, because
+/// a confined site need not know it.
+pub const CONFINED_SITES: u16 = 14;
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
     OWN_CAS,
@@ -75,6 +78,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     METERED_EDGES,
     PAUSED_SITES,
     RETAINED_LIMITS,
+    CONFINED_SITES,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.

@@ -119,15 +119,28 @@ impl AgentRule {
     #[inline]
     #[must_use]
     pub fn filled<'r>(&'r self, principal: &'r Principal) -> Option<Filled<'r>> {
+        self.filled_with(principal.region().map(Label::as_str), principal.agent().map(Label::as_str))
+    }
+
+    /// Returns the filter of all that the rule gives to the clients of a region together.
+    pub(super) fn filled_for_all<'r>(&'r self, region: &'r Label) -> Option<Filled<'r>> {
+        let only = self.agent.as_ref().filter(|_| !self.fleet.is_prefix);
+        let filled = self.filled_with(Some(region.as_str()), Some(only.map_or("*", Label::as_str)))?;
+        let begins_with_any_name = only.is_none() && self.fleet.has_agent && self.filter.as_str().starts_with(AGENT);
+        Some(Filled { skips_special: filled.skips_special || begins_with_any_name, ..filled })
+    }
+
+    #[inline]
+    fn filled_with<'r>(&'r self, region: Option<&'r str>, agent: Option<&'r str>) -> Option<Filled<'r>> {
         if self.is_closing() {
             return None;
         }
         let mut filled = Filled::from(&self.filter);
         if self.fleet.has_agent {
-            filled.agent = principal.agent()?.as_str();
+            filled.agent = agent?;
         }
         if self.fleet.has_region {
-            filled.region = principal.region()?.as_str();
+            filled.region = region?;
         }
         if !self.fleet.has_agent && !self.fleet.has_region {
             return Some(filled);

@@ -151,6 +151,12 @@ impl Holding {
         self.pieces.get(self.by_digest.get(digest)?)
     }
 
+    /// Returns a tenant's section if the head lists it and it is held.
+    #[must_use]
+    pub fn piece_of(&self, tenant: &TenantId) -> Option<&Piece> {
+        self.pieces.get(tenant)
+    }
+
     /// Returns the sections that await successors. They are stored together with those that the head lists.
     pub fn earlier(&self) -> &[Earlier] {
         &self.earlier

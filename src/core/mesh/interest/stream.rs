@@ -7,14 +7,16 @@
 //! ends. If one of the two brokers has a metered edge, the lease is long, and the receiver learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
+use super::views::{View, Views};
 use super::{Change, Interest, Local, Sum};
 use crate::limits::{
     INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_RESEND_MS,
     INTEREST_RETRY_MS_MAX, INTEREST_UPDATE_BYTES_MAX, INTEREST_UPDATE_ENTRY_BYTES, INTEREST_UPDATES_AT_ONCE,
     INTEREST_UPDATES_WINDOW, METERED_LEASE_MS,
 };
-use crate::mesh::routes::BrokerIndex;
+use crate::mesh::routes::{BrokerIndex, Confined};
 use crate::time::Time;
 
 /// Bit in the numbers of all messages of a stream that has the long lease of a metered edge. The first message of a stream may have
@@ -150,6 +152,7 @@ pub(crate) struct Streams {
     first: u64,
     /// Number of changes up to the last one of the subjects of stored streams.
     home_changes: u64,
+    views: Views,
 }
 
 impl Streams {
@@ -175,10 +178,12 @@ impl Streams {
         if known.is_none() && self.streams.len() >= pullers_max {
             return false;
         }
+        self.views.open(puller, local);
+        let sum = self.views.of(puller, local).sum;
         match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream) {
-            Some(stream) => stream.on_pull(pull, head, local.sum(), now),
+            Some(stream) => stream.on_pull(pull, head, sum, now),
             None => {
-                let kept = pull.have == local.sum() && !local.has_large_groups();
+                let kept = pull.have == sum && !local.has_large_groups();
                 self.streams.insert(puller, Stream::new(pull.stream, pull.taken, kept, head, now));
             }
         }
@@ -201,6 +206,33 @@ impl Streams {
         if is_neighbour || stream.sent & LONG_LEASE != 0 {
             stream.lease = now.plus_millis(METERED_LEASE_MS);
         }
+    }
+
+    /// Adopts the tenant's confined brokers. Returns true if lists must be sent again, because their views have changed.
+    pub(crate) fn confine(&mut self, confined: Option<&Arc<Confined>>, local: &Local) -> bool {
+        let sums = |streams: &Self| -> Vec<Sum> {
+            streams.streams.keys().map(|puller| streams.views.of(*puller, local).sum).collect()
+        };
+        if self.views.has(confined) {
+            return false;
+        }
+        let before = sums(self);
+        self.views.renew(confined);
+        self.streams.keys().for_each(|puller| self.views.open(*puller, local));
+        let after = sums(self);
+        let head = self.head();
+        for (stream, (before, after)) in self.streams.values_mut().zip(before.iter().zip(&after)) {
+            // A change that is not sent yet may have entered or left the view.
+            if before != after || stream.change != head || stream.is_listing() {
+                stream.restart(head);
+            }
+        }
+        true
+    }
+
+    /// Counts an entry that the list has gained or lost. [`Self::changed`] must follow.
+    pub(crate) fn count_entry(&mut self, change: &Change) {
+        self.views.count(change);
     }
 
     /// Notes a change of the list for all streams.
@@ -238,8 +270,9 @@ impl Streams {
                 }
                 listings += 1;
             }
+            let view = self.views.of(*puller, local);
             for _ in 0..INTEREST_UPDATES_AT_ONCE {
-                let Some(update) = next(stream, &self.log, self.first, head, local, now) else { break };
+                let Some(update) = next(stream, &self.log, self.first, head, view, now) else { break };
                 out.push((*puller, update));
             }
         }
@@ -268,6 +301,7 @@ impl Streams {
             self.first += self.log.len() as u64;
             self.log = VecDeque::new();
             self.log_bytes = 0;
+            self.views.close_all();
         }
     }
 
@@ -307,7 +341,7 @@ fn next(
     log: &VecDeque<Change>,
     first: u64,
     head: u64,
-    local: &Local,
+    view: View<'_>,
     now: Time,
 ) -> Option<Update> {
     let is_up_to_date = stream.start.is_none() && stream.is_complete_sent && stream.change == head;
@@ -325,17 +359,23 @@ fn next(
         if bytes > INTEREST_UPDATE_BYTES_MAX {
             break;
         }
-        bytes += change.weight_bytes() + INTEREST_UPDATE_ENTRY_BYTES;
-        push(&mut changes, change.clone());
         stream.change += 1;
+        if view.shows(&change.interest) {
+            bytes += change.weight_bytes() + INTEREST_UPDATE_ENTRY_BYTES;
+            push(&mut changes, change.clone());
+        }
+    }
+    if changes.is_empty() && stream.start.is_none() && stream.is_complete_sent {
+        // All changes lie outside the view.
+        return None;
     }
     // The list continues only after all changes so far.
     if stream.change == head
         && let Cursor::At(last) = &stream.cursor
     {
-        stream.cursor = list(last.clone(), local, &mut changes, bytes);
+        stream.cursor = list(last.clone(), view, &mut changes, bytes);
     }
-    let complete = (stream.cursor == Cursor::Done && stream.change == head).then(|| local.sum());
+    let complete = (stream.cursor == Cursor::Done && stream.change == head).then_some(view.sum);
     stream.is_complete_sent = complete.is_some();
     let number = stream.sent;
     stream.sent += 1;
@@ -347,14 +387,18 @@ fn next(
 }
 
 /// Appends the entries after `last`, up to the size of a message. Returns the position for the next message.
-fn list(mut last: Option<Interest>, local: &Local, changes: &mut Vec<Change>, mut bytes: usize) -> Cursor {
+fn list(mut last: Option<Interest>, view: View<'_>, changes: &mut Vec<Change>, mut bytes: usize) -> Cursor {
     let before = last.clone();
-    let mut rest = local.after(before.as_ref());
+    let mut rest = view.local.after(before.as_ref());
     while bytes <= INTEREST_UPDATE_BYTES_MAX {
         let Some((interest, members)) = rest.next() else { return Cursor::Done };
-        let change = Change { add: true, interest: interest.clone(), members };
-        bytes += change.weight_bytes() + INTEREST_UPDATE_ENTRY_BYTES;
-        push(changes, change);
+        // A hidden entry counts, too, because the size also limits the work for one message.
+        bytes += INTEREST_UPDATE_ENTRY_BYTES;
+        if view.shows(interest) {
+            let change = Change { add: true, interest: interest.clone(), members };
+            bytes += change.weight_bytes();
+            push(changes, change);
+        }
         last = Some(interest.clone());
     }
     Cursor::At(last)

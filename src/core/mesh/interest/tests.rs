@@ -535,3 +535,57 @@ proptest! {
         pair.run_until_idle();
     }
 }
+
+#[test]
+fn a_confined_broker_gets_only_its_view_of_a_list() {
+    use std::sync::Arc;
+
+    use crate::access::bundle::{AgentRule, Fleet, Section, Site, StreamTerms};
+    use crate::mesh::routes::{BrokerIndex, Brokers, Confined};
+    use crate::name::{ClassSet, NodeId, RawFilter, SiteName, TenantId};
+    use crate::time::Time;
+
+    let names = ["hq/hub", "plant/b"].map(|name| NodeId::parse(name).unwrap());
+    let parse = |text: &str| RawFilter::parse(text.as_bytes()).unwrap();
+    let confined = |writable: &str| {
+        let mut section = Section::new(TenantId::parse("acme").unwrap(), [0; 32]);
+        section.streams = Some(StreamTerms::new(names[0].clone()));
+        section.set_sites(vec![Site::new(SiteName::parse("plant").unwrap(), names[1].clone())]);
+        let filter = parse(writable);
+        section.rules.push(AgentRule {
+            region: None,
+            agent: None,
+            deny: false,
+            write: true,
+            filter,
+            fleet: Fleet::default(),
+        });
+        section.confine_sites();
+        Arc::new(Confined::new(section.confinement().unwrap(), &Brokers::new(names.clone(), &names[0]), BrokerIndex(0)))
+    };
+    let entry = |text: &str| Interest { filter: parse(text), classes: ClassSet::ALL, queue: None, observer: false };
+    let sum_of = |texts: &[&str]| Sum {
+        digest: texts.iter().fold(0, |sum: u64, text| sum.wrapping_add(entry(text).digest())),
+        count: texts.len() as u64,
+    };
+    let sent = |streams: &mut stream::Streams, local: &Local| -> Vec<(Vec<String>, Option<Sum>)> {
+        let filters = |changes: Vec<Change>| changes.iter().map(|change| change.interest.filter.to_string()).collect();
+        streams.send(local, Time(0)).into_iter().map(|(_, update)| (filters(update.changes), update.complete)).collect()
+    };
+
+    let (mut local, mut streams) = (Local::default(), stream::Streams::default());
+    ["a.1", "b.1"].into_iter().for_each(|text| drop(local.add(entry(text))));
+    streams.confine(Some(&confined("a.>")), &local);
+    let pull = stream::Pull { stream: 1, taken: 0, have: Sum::default(), end: false };
+    streams.pull(BrokerIndex(1), pull, &local, Time(0), 9);
+    assert_eq!(sent(&mut streams, &local), [(vec!["a.1".to_owned()], Some(sum_of(&["a.1"])))]);
+
+    for (text, updates) in [("b.2", vec![]), ("a.2", vec![(vec!["a.2".to_owned()], Some(sum_of(&["a.1", "a.2"])))])] {
+        let change = local.add(entry(text)).unwrap();
+        streams.count_entry(&change);
+        streams.changed(change);
+        assert_eq!(sent(&mut streams, &local), updates);
+    }
+    assert!(streams.confine(Some(&confined("b.>")), &local));
+    assert_eq!(sent(&mut streams, &local), [(vec!["b.1".to_owned(), "b.2".to_owned()], Some(sum_of(&["b.1", "b.2"])))]);
+}

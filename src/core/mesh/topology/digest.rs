@@ -38,7 +38,7 @@ impl Topology {
         self.hashes().filter(|(_, bucket, _)| differs(*bucket)).map(|(item, ..)| item).collect()
     }
 
-    fn hashes(&self) -> impl Iterator<Item = (Item, usize, u64)> {
+    pub(super) fn hashes(&self) -> impl Iterator<Item = (Item, usize, u64)> {
         let keys = self.keys.iter().filter_map(|(broker, key)| {
             let name = self.brokers.name(*broker)?.to_string();
             Some((Item::Key(*broker), bucket(&name), hash(&name, &[key.incarnation])))
@@ -57,7 +57,7 @@ impl Topology {
     }
 }
 
-fn order(edge: &FabricEdge) -> Option<[u64; 3]> {
+pub(super) fn order(edge: &FabricEdge) -> Option<[u64; 3]> {
     let (epoch, down, revision) = edge.state.as_ref().map(LinkState::order)?;
     Some([epoch, u64::from(down), u64::from(revision)])
 }

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Consent, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge, Topology,
+    Consent, Digest, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge,
+    Topology,
 };
 use crate::limits::{
     LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS, TUNNEL_METRIC,
@@ -41,7 +42,7 @@ impl Topology {
     /// Notes that a bridge came up on an edge of this broker.
     pub fn edge_up(&mut self, key: EdgeKey) {
         let own_key = self.keys.get(&self.own).cloned();
-        let digest = self.digest(true);
+        let comparison = self.comparison(false);
         let Some(proposed) = self.next_epoch(key) else { return };
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         own.up = true;
@@ -52,10 +53,12 @@ impl Topology {
         own.epoch = None;
         own.proposed = proposed;
         own.rtts.clear();
+        own.inventory.clear();
+        own.up_since = self.ticked;
         own.dirty.clear();
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
         own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric() }));
-        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Digest { digest, answer: false }));
+        own.messages.extend(comparison);
         self.introduce_homes(key);
         self.changes.edges = true;
     }
@@ -133,24 +136,32 @@ impl Topology {
             NeighbourMessage::Agree { epoch, end } => self.on_agree(key, epoch, end),
             // Other code handles this message.
             NeighbourMessage::Presence { .. } => Ok(()),
+            NeighbourMessage::Inventory { hashes } => {
+                self.on_inventory(key, hashes);
+                Ok(())
+            }
             NeighbourMessage::Digest { digest, answer } => {
-                let own_digest = self.digest(true);
-                if digest.root == own_digest.root {
-                    return Ok(());
-                }
-                let differing = if digest.buckets.is_empty() { Vec::new() } else { self.differing(&digest) };
-                let Some(own) = self.own_edges.get_mut(&key) else { return Ok(()) };
-                own.dirty.extend(differing);
-                own.last_digest.iter_mut().for_each(LastDigest::forget);
-                let is_asking =
-                    own.messages.iter().any(|w| matches!(w, LinkMessage::Neighbour(NeighbourMessage::Digest { .. })));
-                if !answer && !is_asking {
-                    let answer = !digest.buckets.is_empty();
-                    own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Digest { digest: own_digest, answer }));
-                }
+                self.on_digest(key, &digest, answer);
                 Ok(())
             }
         }
+    }
+
+    fn on_digest(&mut self, key: EdgeKey, digest: &Digest, is_answer: bool) {
+        if digest.root == self.digest(false).root {
+            return;
+        }
+        let has_buckets = !digest.buckets.is_empty();
+        let mut differing = if has_buckets { self.differing(digest) } else { Vec::new() };
+        self.hold_keys_back(key, &mut differing);
+        let is_digest =
+            |message: &LinkMessage| matches!(message, LinkMessage::Neighbour(NeighbourMessage::Digest { .. }));
+        let is_asking = self.own_edges.get(&key).is_some_and(|own| own.messages.iter().any(is_digest));
+        let comparison = (!is_answer && !is_asking).then(|| self.comparison(has_buckets));
+        let Some(own) = self.own_edges.get_mut(&key) else { return };
+        own.dirty.extend(differing);
+        own.last_digest.iter_mut().for_each(LastDigest::forget);
+        own.messages.extend(comparison.into_iter().flatten());
     }
 
     fn on_propose(&mut self, key: EdgeKey, epoch: u64, metric: u32) -> Result<(), LinkError> {

@@ -223,3 +223,35 @@ fn a_peer_that_changes_its_head_and_reads_nothing_fills_no_queue() {
     let queued: Vec<_> = std::iter::from_fn(|| end.next()).map(|control| control.name()).collect();
     assert_eq!(queued, ["BundleNotice", "BundleGet", "SectionOffer"]);
 }
+
+/// Returns the bytes that a sender answers to a request.
+fn answered(gossip: &mut Gossip, holding: &Holding, digest: [u8; 32]) -> Bytes {
+    gossip.on_get(BundleGet { digests: vec![digest] }).unwrap();
+    let frames = std::iter::from_fn(|| gossip.next(holding, |_| true));
+    frames.flat_map(|frame| if let Control::BundlePart(part) = frame { part.bytes } else { Vec::new() }).collect()
+}
+
+#[test]
+fn a_section_is_patched_once_and_only_against_a_base_of_this_edge() {
+    for (edge_before, is_patched) in [("one", true), ("two", false)] {
+        let [old, new] = [piece("acme", &[edge_before], 1, 50_000), piece("acme", &["one"], 2, 50_000)];
+        let before = Arc::new(End::new(1, std::slice::from_ref(&old), std::slice::from_ref(&old)).holding);
+        let head = signed(2, 2, std::slice::from_ref(&new));
+        let after = before.renewed(head.clone(), vec![new.clone()], false, UnixTime(0)).unwrap();
+        let awaiting = before.renewed(head, Vec::new(), false, UnixTime(0)).unwrap();
+
+        let mut sender = Gossip::new(label("one"), NOW);
+        sender.on_notice(BundleNotice { epoch: 1, version: 1, digest: [1; 32] }, &before, NOW);
+        sender.note_base(&before);
+        let bytes = answered(&mut sender, &after, new.digest);
+        assert_eq!(bytes.len() < 200, is_patched);
+
+        let mut receiver = Gossip::new(label("one"), NOW);
+        let arrival = Arrival { digest: new.digest, is_head: false, bytes };
+        assert_eq!(receiver.restore(arrival.clone(), &awaiting).unwrap().bytes, new.bytes);
+        let without_base = End::new(2, std::slice::from_ref(&new), &[]).holding;
+        assert_eq!(receiver.restore(arrival, &without_base).is_none(), is_patched);
+        assert_eq!(receiver.wanted.contains(&new.digest), is_patched);
+        assert_eq!(answered(&mut sender, &after, new.digest), new.bytes);
+    }
+}

@@ -130,6 +130,12 @@ impl Lane {
         if message.tenant.seal().is_on() || message.seal.is_some() {
             return;
         }
+        // So must each one that leaves a confined region, or is for one.
+        let table = message.tenant.table();
+        let mut ends = targets.iter().map(|target| target.broker).chain([source.sender.origin()]);
+        if ends.any(|broker| table.routes().confined_region(broker).is_some()) {
+            return;
+        }
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
         let Some(relay) = PlainRelay::split(bytes, &limits) else { return };
         let Some(handle) = frame.ext.fields().sender else { return };

@@ -251,6 +251,18 @@ impl Lane {
         let batch = &mut turn.arrivals.batch;
         let routes = Arc::clone(message.tenant.table().routes());
         let targets = self.targets(incoming, frame, message, &routes)?;
+        if let Some(confined) = routes.confined()
+            && !super::confined::admit(
+                shared,
+                confined,
+                targets.iter().map(|target| target.broker),
+                message,
+                turn.now,
+                batch,
+            )
+        {
+            return Ok(targets);
+        }
 
         batch.begin();
         let mut onward: SmallVec<[TargetGroups<'_>; 4]> = SmallVec::new();

@@ -29,6 +29,10 @@ impl Lane {
         };
         let Ends { target, origin, incarnation } = ends;
 
+        if !super::confined::admit_control(&routes, origin, &routed) {
+            counters.dropped(DropReason::Confined, 1);
+            return Ok(());
+        }
         if target != shared.own {
             if routes.leads_over(incoming.edge.key(), target) {
                 // The peer does not know yet that this broker's route to the target has ended.

@@ -14,6 +14,7 @@ use crate::testing::{
 
 mod behind;
 mod chunks;
+mod confined;
 mod hostile;
 mod prepared;
 

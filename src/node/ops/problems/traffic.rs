@@ -154,6 +154,11 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
         R::NotQueued => ("The store of MQTT sessions could not take messages for them. Is its disk full?", "status"),
         R::Damaged => ("A message in the queue of an MQTT session could not be read.", "status"),
         R::Unasked => ("A request of another tenant was answered twice or too late, or has lost its grant.", "top"),
+        R::Confined => (
+            "A confined site has sent or asked for what its clients may not. If no rule has changed lately, it may be stolen. \
+             The log names its broker.",
+            "edges",
+        ),
         R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
         R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid | R::Parked | R::Revoked | R::NoTopic => {
             ("No receiver was owed these copies.", "status")

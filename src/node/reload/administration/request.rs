@@ -73,6 +73,11 @@ async fn answer(
         if change.part.has_fleet_rules() && !section.has_fleets() {
             check_releases(context, tenant).await?;
         }
+        if change.part.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confining)
+            && !section.confines_sites()
+        {
+            check_guards(context, tenant).await?;
+        }
         let until_now = request.revocations_until_now(section);
         submit(context, sender, change, until_now, request.is_costly(section)).await?;
     }
@@ -97,6 +102,20 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
         None => Ok(()),
         Some(broker) => Err(format!(
             "{broker} has not reported that its release knows rules for fleets; ask the operator to upgrade it"
+        )),
+    }
+}
+
+/// Refuses `confine_sites` while the home or a neighbour of a site would ignore it. Only a controller knows their releases.
+async fn check_guards(context: &Context, tenant: &TenantId) -> Result<(), String> {
+    if context.config().controller.is_none() {
+        return Ok(());
+    }
+    let tenant = tenant.clone();
+    match search_records(context, move |records| records.without_confinement(&tenant)).await?? {
+        None => Ok(()),
+        Some(broker) => Err(format!(
+            "{broker} has not reported that its release enforces confine_sites; ask the operator to upgrade it"
         )),
     }
 }

@@ -48,7 +48,11 @@ impl Stores {
         let mut random = Random::new(seed);
         let worlds = [PLANT, HOME, MILL].map(|store| {
             let mut world = World::new(random.bits(), 1, &json!({}));
-            world.sites = Sites { own: site(store), all: [MILL, PLANT].into_iter().filter_map(site).collect() };
+            world.sites = Sites {
+                own: site(store),
+                all: [MILL, PLANT].into_iter().filter_map(site).collect(),
+                confinement: None,
+            };
             world.quota = SMALL;
             world.crash();
             world

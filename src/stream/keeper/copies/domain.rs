@@ -3,6 +3,10 @@
 //!
 //! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead back to it.
 
+use std::sync::Arc;
+
+use glocal_core::access::bundle::{Confinement, Region};
+use glocal_core::guard::{Guard, off};
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::SiteName;
 use glocal_core::site::{Addressed, is_of_bucket, site_form};
@@ -16,12 +20,21 @@ pub struct Sites {
     pub own: Option<SiteName>,
     /// Names of all sites of the tenant.
     pub all: Vec<SiteName>,
+    /// Rights of the confined ones among them.
+    pub confinement: Option<Arc<Confinement>>,
 }
 
 impl Sites {
     /// Returns the name of this store: that of its site, or `home`.
     pub(in crate::keeper) fn own_name(&self) -> &str {
         SiteName::store_name(self.own.as_ref())
+    }
+
+    /// Returns the region of another store, if that is confined and not this store's own.
+    pub(in crate::keeper) fn confined(&self, store: &str) -> Option<Region<'_>> {
+        let confinement = self.confinement.as_ref().filter(|_| !off(Guard::ConfinedStore))?;
+        let own = confinement.of_site(self.own_name()).map(Region::name);
+        confinement.of_site(store).filter(|region| Some(region.name()) != own)
     }
 
     /// Returns true if the tenant has a store with this name.

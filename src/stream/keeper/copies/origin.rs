@@ -22,6 +22,7 @@ use glocal_core::limits::FIRST_SEQUENCE_MAX;
 use glocal_core::name::RawFilter;
 use serde_json::json;
 
+use super::confined::Warrant;
 use crate::config::{ConsumerConfig, Retention};
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::sessions::is_peer_request;
@@ -54,6 +55,7 @@ struct Asked<'a> {
     filters: &'a [RawFilter],
     to: &'a Address,
     creator: &'a Arc<Creator>,
+    warrant: Warrant,
 }
 
 impl Keeper {
@@ -69,6 +71,7 @@ impl Keeper {
             return self.serve_definition(origin, operation);
         }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
+        let warrant = self.warrant(origin, &request, &*operation.rights)?;
         if request.want == Want::Claim {
             return self.judge_claim(&request, operation);
         }
@@ -90,7 +93,7 @@ impl Keeper {
         };
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
         let creator = Arc::new(Creator::of(&request, &operation.rights)?);
-        let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, creator: &creator };
+        let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, creator: &creator, warrant };
         if let Want::Purge { keep } = request.want {
             return self.purge_for_mirror(existing, &asked, keep, operation);
         }
@@ -340,8 +343,10 @@ impl Keeper {
     /// Deletes the consumer `old`, and those of earlier streams with the name and store of the asking one.
     fn delete_predecessors(&mut self, asked: &Asked<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
         let Request { store, stream, created_ns, .. } = asked.request;
-        let is_earlier =
-            |copy: &CopyRow| copy.store == *store && copy.stream == *stream && copy.created_ns < *created_ns;
+        let is_only = asked.warrant == Warrant::Definition;
+        let is_earlier = |copy: &CopyRow| {
+            copy.store == *store && copy.stream == *stream && (is_only || copy.created_ns < *created_ns)
+        };
         let mut ended = Vec::new();
         for consumer in self.catalog.consumers_of(asked.stream) {
             self.cache.visit(1);

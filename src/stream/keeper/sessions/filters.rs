@@ -250,8 +250,11 @@ impl Filters {
     }
 
     /// Returns the digest of all demands that a peer must know.
-    pub(super) fn digest_toward(&self, peer: Number) -> u64 {
-        self.all.iter().fold(0, |digest, (filter, holders)| digest ^ digest_of(filter, holders.summary().toward(peer)))
+    pub(super) fn digest_toward(&self, peer: Number, may_learn: impl Fn(&RawFilter) -> bool) -> u64 {
+        self.all
+            .iter()
+            .filter(|(filter, _)| may_learn(filter))
+            .fold(0, |digest, (filter, holders)| digest ^ digest_of(filter, holders.summary().toward(peer)))
     }
 }
 

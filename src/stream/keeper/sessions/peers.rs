@@ -32,6 +32,7 @@ use super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::AccountId;
 
+mod confined;
 mod last_values;
 mod offer;
 mod receive;
@@ -124,6 +125,8 @@ impl Sessions {
 
     /// Begins to read the queues of the peers. A site keeps a queue for its home even before their first contact.
     pub(super) fn start_peers(&mut self, keeper: &mut Keeper) {
+        // Each new run compares the lists anyway.
+        self.confinement.clone_from(&keeper.sites.confinement);
         self.review_peers(keeper);
         if keeper.site().is_some() && self.peer_number(None).is_none() {
             self.add_peer(keeper, None);
@@ -182,6 +185,7 @@ impl Sessions {
             self.scans.remove(&number);
             self.maintenance.ended.insert(number);
         }
+        self.review_rights(keeper);
     }
 
     /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.
@@ -252,6 +256,9 @@ impl Sessions {
 
     /// Appends an entry with a time.
     fn append_entry(&mut self, keeper: &mut Keeper, number: Number, item: Item, ns: u64) -> Option<Slot> {
+        if !self.may_queue(keeper, number, &item) {
+            return None;
+        }
         let peer = self.peers.get_mut(&number).filter(|peer| !peer.has_ended)?;
         let seen = self.queues.get(number).map_or(0, |queue| queue.received);
         let is_message = matches!(item, Item::Message(..));

@@ -46,6 +46,8 @@ pub(super) struct Peer {
     pub(super) denies_x: AtomicBool,
     pub(super) denies_purges: AtomicBool,
     pub(super) is_site: AtomicBool,
+    /// Store that has sent the present request.
+    from: std::sync::atomic::AtomicUsize,
 }
 
 impl Rights for Peer {
@@ -61,8 +63,14 @@ impl Rights for Peer {
         !self.is_site.load(Ordering::Relaxed)
     }
 
+    fn site(&self) -> Option<SiteName> {
+        site(self.from.load(Ordering::Relaxed))
+    }
+
     fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
-        let is_known = creator == "bob" || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
+        let is_known = creator == "bob"
+            || creator.contains('/')
+            || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
         let denied = if self.denies_x.load(Ordering::Relaxed) { "x." } else { " " };
         let denied = if self.denies_purges.load(Ordering::Relaxed) { "$JS.API.STREAM.PURGE." } else { denied };
         let name = if creator == "bob" { "bob" } else { "alice" };
@@ -107,6 +115,8 @@ pub(super) struct Stores {
     pub(super) sender: Option<Arc<dyn Rights>>,
     /// Sites in the bundle.
     sites: Vec<usize>,
+    /// Rights of the sites. Only the home knows them, because a thief would ignore them.
+    pub(super) confinement: Option<Arc<glocal_core::access::bundle::Confinement>>,
     /// Store whose messages to and from others are lost.
     pub(super) cut: Option<usize>,
     /// Every so many messages between stores, one is lost. 0 loses none.
@@ -146,6 +156,7 @@ impl Stores {
             peer,
             sender: None,
             sites: vec![],
+            confinement: None,
             cut: None,
             loses_every: 0,
             loses: |_, _| false,
@@ -163,7 +174,11 @@ impl Stores {
     pub(super) fn set_sites(&mut self, sites: &[usize]) {
         self.sites = sites.to_vec();
         for (index, home) in self.homes.iter_mut().enumerate() {
-            home.keeper.set_sites(Sites { own: site(index), all: sites.iter().filter_map(|one| site(*one)).collect() });
+            home.keeper.set_sites(Sites {
+                own: site(index),
+                all: sites.iter().filter_map(|one| site(*one)).collect(),
+                confinement: self.confinement.clone().filter(|_| index == HOME),
+            });
         }
     }
 
@@ -213,6 +228,7 @@ impl Stores {
             answer.payload =
                 Definition { companions: BTreeMap::new(), is_yielding: false, ..definition }.encode().into();
         }
+        self.peer.from.store(from, Ordering::Relaxed);
         let home = &mut self.homes[to];
         match answer.target {
             Target::Store { stream, .. } => {

@@ -94,6 +94,7 @@ impl Keeper {
         }
 
         if let Some(message) = message {
+            let message = self.check_copied(self.sources.source(id)?.store(&self.sites), message)?;
             match done!(self.store_copied(id, &plan, &message)?) {
                 Outcome::Full(shape, error) => return self.block(id, shape, &error),
                 Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),

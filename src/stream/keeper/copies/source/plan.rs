@@ -66,6 +66,7 @@ impl Keeper {
             }
             if is_new {
                 self.check_creator(config, origin, rights)?;
+                origin.store().map_or(Ok(()), |store| self.check_served(config, store, rights))?;
             }
             if !self.keys_of(config, origin).into_iter().all(|key| keys.insert(key)) {
                 return Err(ApiError::duplicate_source());

@@ -60,7 +60,7 @@ impl Sessions {
             Audience::All => want >= Want::Lossy,
             Audience::Nobody | Audience::Value | Audience::Silent => false,
         };
-        if !is_wanted && !is_retained {
+        if (!is_wanted && !is_retained) || !self.may_get(keeper, number, message.name) {
             return;
         }
         // The site may have a newer value, and asks for all values when it has returned its own.

@@ -156,6 +156,7 @@ impl Sessions {
     ) -> Result<Progress, StepError> {
         done!(self.catch_up(keeper)?);
         let request = Request::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
+        keeper.confined_asker(request.store, &*operation.rights)?;
         let site = SiteName::parse_store(request.store).ok().filter(|site| is_peer(keeper, site.as_ref()));
         let (Some(site), Some(to)) = (site, &operation.reply) else {
             return Err(ApiError::unknown_site(request.store).into());
@@ -316,6 +317,15 @@ impl Sessions {
         }
 
         let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?, body)));
+        // The rules may have changed while the entry has waited.
+        if let Some((_, ForPeer { item, .. }, _)) =
+            read.as_ref().filter(|(_, entry, _)| !self.may_queue(keeper, number, &entry.item))
+        {
+            keeper.count_dropped(DropReason::Revoked, u64::from(matches!(item, Item::Message(..))));
+            self.queues.remove(keeper, number, *slot);
+            self.note_arrived(keeper, number, *seq);
+            return None;
+        }
         let (class, reason) = match read {
             Some((ns, ForPeer { seen, item }, body)) => {
                 let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000;

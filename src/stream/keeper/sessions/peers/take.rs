@@ -46,8 +46,10 @@ impl Sessions {
             Item::Message(audience, _, message) => done!(self.take_message(keeper, number, entry, audience, message)?),
             Item::Want(change) => {
                 done!(self.make_way(keeper));
-                self.witness_want(keeper, number, &change.filter, change.want);
-                self.take_want(keeper, number, &change);
+                if let Some(change) = self.checked_want(keeper, number, change) {
+                    self.witness_want(keeper, number, &change.filter, change.want);
+                    self.take_want(keeper, number, &change);
+                }
             }
             Item::Unfollowed(filter) => self.unfollow(keeper, &filter),
             Item::Check(digest) => self.check_wants(keeper, number, digest, entry),
@@ -109,6 +111,7 @@ impl Sessions {
         audience: Audience,
         encoded: Bytes,
     ) -> Result<Progress, MissingRows> {
+        let encoded = self.with_true_payer(keeper, number, encoded);
         let is_sound =
             |message: &Message<'_>| literal(message.name).is_some() && message.headers.len() <= HEADERS_BYTES_MAX;
         let Some(message) = Message::decode(&encoded).filter(is_sound) else {
@@ -126,7 +129,8 @@ impl Sessions {
         let elsewhere = if is_site { Audience::Nobody } else { audience };
         let fan_out = FanOut::new(encoded.clone(), ns, here, elsewhere, number);
 
-        let is_permitted = keeper.may_pass_on(&message, ns);
+        let is_of_region = self.may_take(keeper, number, &message);
+        let is_permitted = is_of_region && keeper.may_pass_on(&message, ns);
         let pending = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(message.name));
         if let Some(seq) = pending.filter(|_| is_site && is_retained && is_permitted) {
             // The home takes this site's own value later.
@@ -173,7 +177,10 @@ impl Sessions {
                 self.pass_stale_on(keeper, fan_out, correction);
             }
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
-            None => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
+            None if is_of_region => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
+            // A site returns all values that it has, also those that it has only read.
+            None if is_returned => {}
+            None => keeper.count_dropped_in(class_of(message.qos), DropReason::Confined, 1),
         }
         Ok(Progress::Done(()))
     }

@@ -75,7 +75,7 @@ impl Sessions {
         let is_news = |holders: &&Holders| want == Want::Persistent && holders.demand_of(number).want != want;
         let Some(summary) = self.filters.all.get(filter).filter(is_news).map(Holders::summary) else { return };
         let informed = self.peers.keys().copied().filter(|other| *other != number && summary.toward(*other) == want);
-        for other in informed.collect::<Vec<_>>() {
+        for other in informed.filter(|other| self.may_learn(keeper, *other, filter)).collect::<Vec<_>>() {
             self.append_item(keeper, other, Item::Nothing);
         }
     }

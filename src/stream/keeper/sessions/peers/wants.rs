@@ -221,7 +221,8 @@ impl Sessions {
                 peer.needs_check = false;
                 peer.checked = queue.next + 1;
                 keeper.cache.visit(4 * self.filters.all.len());
-                self.append_item(keeper, number, Item::Check(self.filters.digest_toward(number)));
+                let digest = self.filters.digest_toward(number, |filter| self.may_learn(keeper, number, filter));
+                self.append_item(keeper, number, Item::Check(digest));
             }
             return Progress::Done(());
         };

@@ -1,0 +1,104 @@
+//! Remembers which tenants each broker has served. The controller takes a broker's usage only for these, so that a stolen broker cannot
+//! bill others.
+//!
+//! A broker that is cut off serves a tenant until it learns of the removal. So the time counts until it confirms a bundle without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use glocal_core::access::bundle::Bundle;
+use glocal_core::limits::CONFIG_BYTES_MAX;
+use glocal_core::name::NodeId;
+use glocal_core::time::UnixTime;
+use glocal_core::usage::Day;
+use glocal_fabric::Plan;
+use glocal_fabric::files::{self, FileError};
+use glocal_fabric::plan::tenants_of;
+
+use super::Directory;
+
+/// The tenants of one broker, each with its last day if it has left.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Served(BTreeMap<String, Option<Day>>);
+
+/// Returns the tenants whose sections a broker gets now. After a restore, the bundle can know more of them than the plan.
+pub(crate) fn given(plan: &Plan, bundle: &Bundle, node: &NodeId) -> BTreeSet<String> {
+    let edges: Vec<_> = bundle.edges_of(node).map(|edge| &edge.name).collect();
+    let carried = bundle.sections().filter(|section| section.edges.iter().any(|edge| edges.contains(&edge)));
+    tenants_of(plan, node).iter().chain(carried.map(|section| &section.tenant)).map(ToString::to_string).collect()
+}
+
+impl Served {
+    /// Returns true if the broker may have served a tenant on a day.
+    pub(crate) fn has(&self, tenant: &str, day: Day) -> bool {
+        self.0.get(tenant).is_some_and(|last| last.is_none_or(|last| day <= last))
+    }
+
+    /// Adds the tenants that the broker is given. With `confirmed`, it has taken this bundle at that time, and all others end.
+    fn renew(&mut self, given: BTreeSet<String>, confirmed: Option<UnixTime>) {
+        // The clock of the broker may be in the next day already.
+        let last_day = confirmed.map(|now| Day::of(UnixTime(now.0.saturating_add(86_400))));
+        self.0.values_mut().for_each(|last| *last = last.or(last_day));
+        self.0.extend(given.into_iter().map(|tenant| (tenant, None)));
+    }
+
+    fn parse(text: &str) -> Self {
+        let entry = |line: &str| {
+            let (tenant, last) = line.split_once(' ').unwrap_or((line, ""));
+            (tenant.to_owned(), Day::parse(last))
+        };
+        Self(text.lines().map(entry).collect())
+    }
+
+    fn text(&self) -> String {
+        let line = |(tenant, last): (&String, &Option<Day>)| {
+            last.map_or_else(|| format!("{tenant}\n"), |last| format!("{tenant} {last}\n"))
+        };
+        self.0.iter().map(line).collect()
+    }
+}
+
+impl Directory {
+    /// Returns the tenants of a broker, and stores them if they have changed. See [`Served::renew`].
+    pub(crate) fn served(
+        &self,
+        node: &NodeId,
+        given: BTreeSet<String>,
+        confirmed: Option<UnixTime>,
+    ) -> Result<Served, FileError> {
+        let path = self.served_path(node);
+        let stored = files::read(&path, CONFIG_BYTES_MAX).map_err(FileError::at(&path))?;
+        let before = Served::parse(&String::from_utf8_lossy(&stored.unwrap_or_default()));
+        let mut served = before.clone();
+        served.renew(given, confirmed);
+        if served != before {
+            super::write(&path, served.text().as_bytes())?;
+        }
+        Ok(served)
+    }
+
+    fn served_path(&self, node: &NodeId) -> PathBuf {
+        self.path(format!("served/{}@{}", node.agent(), node.region()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_counts_until_the_broker_has_confirmed_its_removal() {
+        let day = |number: i64| UnixTime(number * 86_400);
+        let only = |tenant: &str| BTreeSet::from([tenant.to_owned()]);
+        let mut served = Served::default();
+        served.renew(only("acme"), Some(day(1)));
+        served.renew(only("beta"), None);
+        assert!(served.has("acme", Day::of(day(50))) && !served.has("other", Day::of(day(1))));
+
+        served.renew(only("beta"), Some(day(20)));
+        served.renew(only("beta"), Some(day(30)));
+        let served = Served::parse(&served.text());
+        assert_eq!([21, 22].map(|number| served.has("acme", Day::of(day(number)))), [true, false]);
+        assert!(served.has("beta", Day::of(day(99))));
+    }
+}

@@ -1,0 +1,107 @@
+//! Makes the answer to a broker's request for its *bundle* (the signed rules) and its settings.
+//!
+//! Bridges bring most bundles first. So a request names the digest of the file that its broker holds, and the answer has only a patch
+//! against that. The tag has one digest of the settings and one of the file. A request can thus show that it lacks nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use glocal_core::access::bundle::Holding;
+use glocal_core::name::{HostPort, NodeId};
+use glocal_enroll::api::NodeFiles;
+use glocal_fabric::Plan;
+use glocal_fabric::plan::{Away, tenants_of};
+use glocal_node::patch;
+
+use crate::directory::{addresses_of, digest_of, envelope_of, settings_of, tunnels_of};
+use crate::issuer::Refusal;
+
+/// Plan and bundle at one moment.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) plan: Arc<Plan>,
+    pub(super) holding: Arc<Holding>,
+}
+
+/// All that one broker should have.
+pub(super) struct Offer {
+    /// The answer, still without a bundle.
+    files: NodeFiles,
+    bundle: Vec<u8>,
+}
+
+impl Source {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.plan, &other.plan) && Arc::ptr_eq(&self.holding, &other.holding)
+    }
+
+    /// Returns `None` while plan and bundle differ in the broker's edges, as during a change and after a restore. A broker must not
+    /// lose addresses then.
+    pub(super) fn offer(
+        &self,
+        id: &NodeId,
+        named: Option<&HostPort>,
+        health_to: Option<u64>,
+    ) -> Result<Option<Offer>, Refusal> {
+        let plan = &*self.plan;
+        let planned: BTreeSet<_> = plan.edges_of(id).map(|edge| &edge.name).collect();
+        if planned != self.holding.bundle().edges_of(id).map(|edge| &edge.name).collect() {
+            return Ok(None);
+        }
+        let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
+        let mut files = NodeFiles {
+            tag: String::new(),
+            bundle: String::new(),
+            patch: None,
+            is_confirmed: false,
+            addresses: addresses_of(plan, id),
+            tunnels: tunnels_of(plan, id, named),
+            hosts: node.hosts.clone(),
+            away_days: plan.away.map(Away::days),
+            has_run: false,
+            health_to,
+            settings: settings_of(node, plan.operator.as_str()),
+        };
+        let bundle = self.bundle_file(id)?;
+        let settings = serde_json::to_vec(&files).unwrap_or_default();
+        files.tag = format!("{}.{}", digest_of(&settings), digest_of(&bundle));
+        Ok(Some(Offer { files, bundle }))
+    }
+
+    pub(super) fn bundle_file(&self, id: &NodeId) -> Result<Vec<u8>, Refusal> {
+        let holding = &self.holding;
+        let tenants: BTreeSet<_> = tenants_of(&self.plan, id).into_iter().collect();
+        let mut envelope = envelope_of(holding, |piece| tenants.contains(&piece.section.tenant));
+        // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot say that.
+        if holding.pieces().count() == holding.signed().head.sections.len() {
+            envelope.node = Some(id.to_string());
+        }
+        envelope.encode().map_err(|error| Refusal::NotReady(error.to_string()))
+    }
+}
+
+impl Offer {
+    pub(super) fn tag(&self) -> &str {
+        &self.files.tag
+    }
+
+    /// Returns true if this is the digest of its bundle file.
+    pub(super) fn is_held(&self, digest: Option<&str>) -> bool {
+        digest.is_some() && self.tag().split('.').nth(1) == digest
+    }
+
+    /// Returns true if it differs from the answer with this tag at most in its bundle.
+    pub(super) fn has_settings_of(&self, tag: Option<&str>) -> bool {
+        tag.is_some_and(|tag| tag.split('.').next() == self.tag().split('.').next())
+    }
+
+    /// Returns the answer for a broker that holds the bundle file `base`.
+    pub(super) fn into_files(self, base: Option<&[u8]>) -> NodeFiles {
+        match base.and_then(|base| patch::make(base, &self.bundle)) {
+            Some(patch) => NodeFiles { patch: Some(BASE64_STANDARD.encode(patch)), ..self.files },
+            None => NodeFiles { bundle: BASE64_STANDARD.encode(self.bundle), ..self.files },
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Limits a tenant's sites to the rights of their own clients, so that a stolen site harms only itself.
+//!
+//! A *confined region* is the region of such a site, unless the tenant's home is there, too. It is one principal, with all that the
+//! tenant's rules let any of its clients write and read. A thief picks the client's name, so `{agent}` stands for every name, and a deny
+//! rule for some names does not count.
+//!
+//! The plan confines by an extension. A tenant's file does so by a rule that gives no right, because the part that administrators change has
+//! no room for a further field. Earlier releases pass both on, and ignore them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{AgentRule, CONFINED_SITES, Extension, Filled, Fleet, Section, ruled};
+use crate::access::identity::Principal;
+use crate::deny::Deny;
+use crate::home::EVENT_PREFIX;
+use crate::mqtt::is_session_name;
+use crate::name::{ADVISORY_TOKEN, Label, NodeId, REPLY_TOKEN, RawFilter, RawName, SiteName, TenantId};
+
+/// Filter of the rule that confines. No client can read it.
+const MARK: &str = "$JS.FC.CONFINED";
+/// Region and client of that rule. One for all clients would end the rights of those without any other.
+const MARK_OWNER: &str = "confine-sites";
+
+/// The confined regions of one tenant, with its rules.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Confinement {
+    tenant: TenantId,
+    rules: Vec<AgentRule>,
+    regions: BTreeSet<Label>,
+    sites: BTreeMap<SiteName, Label>,
+}
+
+/// Rights of all clients of one region together.
+#[derive(Clone, Copy, Debug)]
+pub struct Region<'c> {
+    tenant: &'c TenantId,
+    name: &'c Label,
+    rules: &'c [AgentRule],
+}
+
+impl AgentRule {
+    /// Returns the rule for which `confine_sites = true` in a tenant's file stands.
+    #[must_use]
+    pub fn confining() -> Option<Self> {
+        let owner = Label::parse(MARK_OWNER).ok();
+        let filter = RawFilter::parse(MARK.as_bytes()).ok()?;
+        Some(Self { region: owner.clone(), agent: owner, deny: false, write: false, filter, fleet: Fleet::default() })
+    }
+
+    /// Returns true for the rule of [`Self::confining`].
+    #[must_use]
+    pub fn is_confining(&self) -> bool {
+        self.filter.as_str() == MARK && Some(self) == Self::confining().as_ref()
+    }
+}
+
+impl Section {
+    /// Returns true if the plan or the tenant's file confines its sites.
+    #[must_use]
+    pub fn confines_sites(&self) -> bool {
+        self.extension(CONFINED_SITES).is_some() || self.rules.iter().any(AgentRule::is_confining)
+    }
+
+    /// Confines the sites, whatever the tenant's file says.
+    pub fn confine_sites(&mut self) {
+        self.extensions.retain(|extension| extension.kind != CONFINED_SITES);
+        self.extensions.push(Extension { kind: CONFINED_SITES, critical: false, bytes: Vec::new() });
+        self.extensions.sort_by_key(|extension| extension.kind);
+    }
+
+    /// Returns the sites that the key confines if it is set, each with its region.
+    pub fn distant_sites(&self) -> impl Iterator<Item = (&SiteName, &Label)> {
+        let homes = self.streams.as_ref().map_or(&[][..], |terms| terms.home.brokers());
+        let sites = self.sites.iter().filter_map(|site| Some((&site.name, site.broker()?.region())));
+        sites.filter(|(_, region)| homes.iter().all(|home| home.region() != *region))
+    }
+
+    /// Returns `None` if no region is confined.
+    #[must_use]
+    pub fn confinement(&self) -> Option<Confinement> {
+        if self.sites.is_empty() || !self.confines_sites() {
+            return None;
+        }
+        let sites: BTreeMap<_, _> = self.distant_sites().map(|(site, region)| (site.clone(), region.clone())).collect();
+        let regions: BTreeSet<_> = sites.values().cloned().collect();
+        (!regions.is_empty()).then(|| Confinement {
+            tenant: self.tenant.clone(),
+            rules: self.rules.clone(),
+            regions,
+            sites,
+        })
+    }
+
+    /// Checks that a broker may serve a client of this tenant. Nothing that a stranger sends would leave a confined region.
+    ///
+    /// # Errors
+    /// [`Deny::ConfinedRegion`].
+    pub fn check_served_at(&self, broker: &NodeId, client: &Principal) -> Result<(), Deny> {
+        let is_stranger = client.region() != Some(broker.region());
+        let is_confined = || self.distant_sites().any(|(_, region)| region == broker.region()) && self.confines_sites();
+        if is_stranger && is_confined() { Err(Deny::ConfinedRegion) } else { Ok(()) }
+    }
+}
+
+impl Confinement {
+    /// Returns a region if it is confined.
+    #[must_use]
+    pub fn region(&self, name: &Label) -> Option<Region<'_>> {
+        Some(Region::new(&self.tenant, self.regions.get(name)?, &self.rules))
+    }
+
+    /// Returns the region of a site if it is confined.
+    #[must_use]
+    pub fn of_site(&self, site: &str) -> Option<Region<'_>> {
+        self.region(self.sites.get(&SiteName::parse(site).ok()?)?)
+    }
+}
+
+impl<'c> Region<'c> {
+    /// Returns the rights that a region has under these rules, if it is confined.
+    #[must_use]
+    pub const fn new(tenant: &'c TenantId, name: &'c Label, rules: &'c [AgentRule]) -> Self {
+        Self { tenant, name, rules }
+    }
+
+    /// Returns its name.
+    #[must_use]
+    pub const fn name(self) -> &'c Label {
+        self.name
+    }
+
+    /// Returns true if some of its clients may write a name.
+    #[must_use]
+    pub fn may_write(self, name: RawName<'_>) -> bool {
+        self.permits(true, name)
+    }
+
+    /// Returns true if its stores may show a stored message with this name as their own.
+    #[must_use]
+    pub fn may_store(self, name: RawName<'_>) -> bool {
+        self.may_write(name) || is_of_brokers(name.as_str())
+    }
+
+    /// Returns true if a message with this name may enter the region unasked. Replies never do, whatever the rules say.
+    #[must_use]
+    pub fn may_read(self, name: RawName<'_>) -> bool {
+        match name.inbox_owner() {
+            Some((region, _)) if region != self.name.as_str() => false,
+            Some(_) if is_session_name(name.as_str()) => true,
+            _ => name.tokens().next() != Some(REPLY_TOKEN) && self.permits(false, name),
+        }
+    }
+
+    /// Returns true for the name by which MQTT sessions of one of its clients find each other.
+    #[must_use]
+    pub fn has_session(self, name: &str) -> bool {
+        is_session_name(name) && name.split('.').nth(1) == Some(self.name.as_str())
+    }
+
+    /// Returns true if a message from the region can match a filter. Answers need no filter, because they follow their requests.
+    #[must_use]
+    pub fn may_serve(self, filter: &RawFilter) -> bool {
+        let text = filter.as_str();
+        if is_session_name(text) {
+            return self.has_session(text);
+        }
+        let is_for_events = is_of_brokers(text) || text == ">" || text == "$JS.>";
+        is_for_events || (filter.tokens().next() != Some(REPLY_TOKEN) && self.may_write_some(filter))
+    }
+
+    /// Returns true if its clients may write some name of a filter.
+    #[must_use]
+    pub fn may_write_some(self, filter: &RawFilter) -> bool {
+        self.is_open(true) || self.allowed(true).any(|allowed| allowed.overlaps(filter))
+    }
+
+    /// Returns true if one of its clients may subscribe to a filter.
+    #[must_use]
+    pub fn may_subscribe(self, filter: &RawFilter) -> bool {
+        self.is_open(false) || self.allowed(false).any(|allowed| allowed.covers(filter))
+    }
+
+    /// Returns true if its clients may write a name that those of `other` may read.
+    #[must_use]
+    pub fn may_reach(self, other: Self) -> bool {
+        other.is_open(false) || other.filters(false).any(|read| self.may_serve(&read))
+    }
+
+    /// Returns true for `<region>/<agent>` of one of its clients.
+    #[must_use]
+    pub fn has_client(self, name: &str) -> bool {
+        NodeId::parse(name).is_ok_and(|client| client.region() == self.name)
+    }
+
+    /// Returns true for `<tenant>/<region>/<agent>` of one of its clients.
+    #[must_use]
+    pub fn has_sender(self, name: &str) -> bool {
+        name.split_once('/').is_some_and(|(tenant, client)| tenant == self.tenant.as_str() && self.has_client(client))
+    }
+
+    /// Returns true if a client of the region can have no allow rule for this access, and so may use every name.
+    #[must_use]
+    pub fn is_open(self, write: bool) -> bool {
+        !self.applying(write).any(|rule| !rule.deny && rule.agent.is_none())
+    }
+
+    /// Returns the filters that its allow rules give.
+    pub fn filters(self, write: bool) -> impl Iterator<Item = RawFilter> {
+        self.allowed(write).filter_map(|filled| RawFilter::parse(filled.to_string().as_bytes()).ok())
+    }
+
+    fn permits(self, write: bool, name: RawName<'_>) -> bool {
+        let Ok(name) = ruled(name) else { return false };
+        let is_denied = self.applying(write).any(|rule| rule.deny && rule.agent.is_none() && rule.filter.matches(name));
+        !is_denied && (self.is_open(write) || self.allowed(write).any(|allowed| allowed.matches(name)))
+    }
+
+    fn allowed(self, write: bool) -> impl Iterator<Item = Filled<'c>> {
+        self.applying(write).filter(|rule| !rule.deny).filter_map(move |rule| rule.filled_for_all(self.name))
+    }
+
+    fn applying(self, write: bool) -> impl Iterator<Item = &'c AgentRule> {
+        let is_for_region = move |rule: &AgentRule| rule.region.as_ref().is_none_or(|region| region == self.name);
+        self.rules.iter().filter(move |rule| rule.write == write && is_for_region(rule))
+    }
+}
+
+/// Returns true for the advisories of brokers and of stores.
+fn is_of_brokers(text: &str) -> bool {
+    text.starts_with(EVENT_PREFIX) || text.split('.').next() == Some(ADVISORY_TOKEN)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! Keeps link-state records from neighbours that have them already. A key with its certificates has more than a kilobyte, and after the
+//! restart of a hub, each of its neighbours would exchange all keys with it.
+//!
+//! Before a digest with buckets, a broker lists a hash of each of its records. The neighbour then leaves these out, until the next list.
+//! A list that has become wrong only delays a record until the next comparison of digests.
+
+use std::collections::BTreeSet;
+
+use super::digest::{hash, order};
+use super::{Item, LinkMessage, NeighbourMessage, Topology};
+use crate::hash::fnv1a;
+use crate::limits::{LINK_INVENTORY_MAX, LINK_KEYS_HOLD_MS};
+use crate::mesh::edge::EdgeKey;
+use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
+
+impl Topology {
+    /// Returns the messages with which a neighbour finds the records that this broker lacks.
+    pub(super) fn comparison(&self, answer: bool) -> [LinkMessage; 2] {
+        let hashes = self.hashes().filter_map(|(item, ..)| self.listed_hash(item)).take(LINK_INVENTORY_MAX).collect();
+        let digest = NeighbourMessage::Digest { digest: self.digest(true), answer };
+        [NeighbourMessage::Inventory { hashes }, digest].map(LinkMessage::Neighbour)
+    }
+
+    pub(super) fn on_inventory(&mut self, key: EdgeKey, mut hashes: Vec<u64>) {
+        hashes.sort_unstable();
+        if let Some(own) = self.own_edges.get_mut(&key) {
+            own.inventory = hashes;
+        }
+    }
+
+    /// Returns true if the neighbour on an edge has listed the present record of an item.
+    pub(super) fn is_listed(&self, key: EdgeKey, item: Item) -> bool {
+        let own = self.own_edges.get(&key).filter(|own| !own.inventory.is_empty());
+        own.is_some_and(|own| self.listed_hash(item).is_some_and(|hash| own.inventory.binary_search(&hash).is_ok()))
+    }
+
+    fn listed_hash(&self, item: Item) -> Option<u64> {
+        match item {
+            // A new certificate for the same key has another signature.
+            Item::Key(broker) => Some(hash("", &[fnv1a(self.keys.get(&broker)?.signature.iter().copied())])),
+            Item::State(place) => {
+                let edge = self.edges.get(place)?;
+                Some(hash(edge.name.as_str(), &order(edge)?))
+            }
+            Item::Observer(_) | Item::Home(_) | Item::Silence(..) => None,
+        }
+    }
+
+    /// On a new bridge, removes the keys that sign no known state, and whose brokers lie behind the neighbour. A hub that has started
+    /// gets each of these from its own broker soon. Otherwise the first neighbours would each send all of them.
+    pub(super) fn hold_keys_back(&self, key: EdgeKey, items: &mut Vec<Item>) {
+        let is_new = |up_since: crate::time::Time| self.ticked < up_since.plus_millis(LINK_KEYS_HOLD_MS);
+        let own = self.own_edges.get(&key).filter(|own| !items.is_empty() && is_new(own.up_since));
+        let Some(peer) = own.and_then(|own| self.edges.get(own.place)?.ends.get(1 - own.end).copied()) else { return };
+
+        let others = self.edges.iter().filter(|edge| !edge.ends.contains(&peer));
+        let links: Vec<_> = others.map(|edge| RouteEdge::between(edge.ends)).collect();
+        let mut needed = routes::reached(self.brokers.len(), self.own, &links);
+        needed.insert(peer);
+        needed.extend(self.signers());
+        items.retain(|item| !matches!(item, Item::Key(broker) if !needed.contains(broker)));
+    }
+
+    /// Returns the brokers that have signed a known state or observer record.
+    fn signers(&self) -> BTreeSet<BrokerIndex> {
+        let of_states =
+            self.edges.iter().flat_map(|edge| edge.ends.into_iter().filter(|end| edge.is_by(*end, |_| true)));
+        of_states.chain(self.observers.keys().copied()).collect()
+    }
+}

@@ -1,0 +1,86 @@
+//! Sends a head or a section as a [patch](crate::bridge::patch) against the version that the peer has had before.
+//!
+//! ```text
+//! "glpatch1" · digest of the base [32] · patch
+//! ```
+//!
+//! Each digest is patched only for its first request. So a peer that lacks the base asks again, and gets the whole.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use glocal_core::access::bundle::{Holding, Piece};
+
+use super::{Arrival, Gossip, head_file};
+use crate::bridge::patch;
+
+/// No head and no section begins like this.
+const MARK: &[u8] = b"glpatch1";
+
+/// State of the sending side.
+#[derive(Debug, Default)]
+pub(super) struct Patches {
+    /// The last two bundles whose heads both ends have had together, newest first.
+    bases: [Option<Arc<Holding>>; 2],
+    /// Digests of the present bundle that were requested before.
+    pub(super) requested: HashSet<[u8; 32]>,
+}
+
+impl Gossip {
+    /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::look`] if the peer takes patches.
+    pub fn note_base(&mut self, holding: &Arc<Holding>) {
+        if !self.is_level(holding) {
+            return;
+        }
+        let [newest, older] = &mut self.patches.bases;
+        let replaced = newest.replace(Arc::clone(holding));
+        if let Some(replaced) = replaced.filter(|base| base.signed().digest != holding.signed().digest) {
+            *older = Some(replaced);
+        }
+    }
+
+    /// Returns the shorter form of a head's file.
+    pub(super) fn patched_head(&mut self, digest: [u8; 32], file: Bytes) -> Bytes {
+        let held = self.peer.as_ref().map(|notice| notice.digest);
+        let base = self.patches.bases.iter().flatten().find(|base| Some(base.signed().digest) == held);
+        let base = base.and_then(|base| Some((base.signed().digest, head_file(base.signed())?)));
+        self.patched(digest, file, base)
+    }
+
+    /// Returns the shorter form of a section. Its base must have been allowed on this edge, because a patch tells of its contents.
+    pub(super) fn patched_section(&mut self, piece: &Piece) -> Bytes {
+        let earlier = |base: &Arc<Holding>| {
+            let old = base.piece_of(&piece.section.tenant)?;
+            let fits = old.digest != piece.digest && old.section.edges.contains(&self.edge);
+            fits.then(|| (old.digest, old.bytes.clone()))
+        };
+        let base = self.patches.bases.iter().flatten().find_map(earlier);
+        self.patched(piece.digest, piece.bytes.clone(), base)
+    }
+
+    fn patched(&mut self, digest: [u8; 32], whole: Bytes, base: Option<([u8; 32], Bytes)>) -> Bytes {
+        let Some((base_digest, base)) = base.filter(|_| self.patches.requested.insert(digest)) else { return whole };
+        let patched = patch::make(&base, &whole).map(|patch| [MARK, &base_digest, &patch].concat());
+        patched.filter(|patched| patched.len() < whole.len()).map_or(whole, Bytes::from)
+    }
+
+    /// Returns an arrival with its whole bytes. Returns `None` for a patch that does not fit; the next tick then asks for the whole.
+    pub fn restore(&mut self, arrival: Arrival, holding: &Holding) -> Option<Arrival> {
+        let Some(rest) = arrival.bytes.strip_prefix(MARK) else { return Some(arrival) };
+        let restored = rest.split_first_chunk().and_then(|(base, patch)| patch::restore(&held(holding, base)?, patch));
+        if restored.is_none() && holding.wants(&arrival.digest) {
+            self.wanted.insert(arrival.digest);
+        }
+        Some(Arrival { bytes: restored?.into(), ..arrival })
+    }
+}
+
+/// Returns the head in force, or a section that awaits its successor.
+fn held(holding: &Holding, digest: &[u8; 32]) -> Option<Bytes> {
+    if holding.signed().digest == *digest {
+        return head_file(holding.signed());
+    }
+    let mut earlier = holding.earlier().iter().flat_map(|group| group.pieces.values());
+    earlier.find(|piece| piece.digest == *digest).map(|piece| piece.bytes.clone())
+}

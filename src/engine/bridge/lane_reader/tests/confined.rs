@@ -1,0 +1,189 @@
+//! A stolen site in region-b, whose neighbour is the tenant's home. Each forbidden frame also meets a tenant without `confine_sites`, where
+//! it must pass.
+
+use glocal_core::access::bundle::{AgentRule, Fleet, Site, StreamTerms};
+use glocal_core::name::SiteName;
+use glocal_wire::control::{Control, Delivered, Overflowed, Unsendable};
+use glocal_wire::data::{DataHead, DataKind};
+use glocal_wire::ext::ExtBuilder;
+
+use super::*;
+use crate::fixtures::{filter, label, node, section};
+
+const TO_A: usize = 0;
+const TO_B: usize = 1;
+
+fn hub(is_confined: bool) -> Node {
+    let rule = |write, names: &str| {
+        AgentRule { region: None, agent: None, deny: false, write, filter: filter(names), fleet: Fleet::default() }
+            .for_fleet(false)
+    };
+    let of_admin = |write| AgentRule { region: Some(label("region-a")), ..rule(write, ">") };
+    let mut tenant = section("tenantA", &["a-global", "b-global"]);
+    tenant.streams = Some(StreamTerms::new(node(NODES[0])));
+    tenant.set_sites(vec![Site::new(SiteName::parse("plant").unwrap(), node(NODES[2]))]);
+    tenant.rules = vec![
+        rule(true, "readings.{region}.{agent}"),
+        rule(false, "orders.{region}.{agent}"),
+        of_admin(true),
+        of_admin(false),
+    ];
+    if is_confined {
+        tenant.confine_sites();
+    }
+    let mut hub = Node::with_sections(0, [Arc::new(tenant)]);
+    hub.up(TO_A, 0);
+    hub.up(TO_B, 0);
+    hub
+}
+
+/// Message for the broker at the other side of the hub.
+#[derive(Clone, Copy, Debug)]
+struct Sent<'s> {
+    /// `<tenant>/<region>/<agent>`, or only the tenant for a store.
+    sender: &'s str,
+    name: &'s str,
+    reply: &'s str,
+    headers: &'s str,
+    shown: Option<&'s str>,
+    groups_only: bool,
+}
+
+const PRESS: Sent<'_> = Sent {
+    sender: "tenantA/region-b/press",
+    name: "readings.region-b.press",
+    reply: "",
+    headers: "",
+    shown: None,
+    groups_only: false,
+};
+const STORE: Sent<'_> = Sent { sender: "tenantA", ..PRESS };
+const ANSWER: Sent<'_> = Sent { name: "_INBOX.x", shown: Some(""), ..STORE };
+const ADMIN: Sent<'_> = Sent { sender: "tenantA/region-a/admin", ..PRESS };
+
+impl Sent<'_> {
+    /// Returns true if the hub passes it on, when it comes over an edge.
+    fn passes(self, hub: &mut Node, edge: usize) -> bool {
+        let (origin, target) = if edge == TO_B { (REGION_B, REGION_A) } else { (REGION_A, REGION_B) };
+        let mut names = self.sender.split('/').map(str::to_owned);
+        let (tenant, region, agent) = (names.next().unwrap(), names.next(), names.next());
+        let uid = if region.is_some() { "0" } else { "-" }.to_owned();
+        let mut lane = announce();
+        lane.unsplit(encode(&AnnounceSender { handle: SENDER, session: 1, tenant, region, agent, uid }.into()));
+        let mut ext = ExtBuilder::new();
+        ext.origin(origin).incarnation(7).sender(SENDER).groups_only(self.groups_only).shown(self.shown);
+        ext.targets().target(target);
+        ext.steps([0]).incarnations([7]);
+        let head = DataHead { hops: 1, seq: Some(1), ..DataHead::new(DataKind::Relay, Some(Class::Ctrl)) };
+        let [name, reply, headers] = [self.name, self.reply, self.headers].map(str::as_bytes);
+        head.encode_into(&mut lane, ext.bytes().unwrap(), name, reply, headers, b"p").unwrap();
+
+        let relayed = |hub: &Node| hub.tenant("tenantA").counters().class(Class::Ctrl).relayed_out.value();
+        let (relayed_before, dropped_before) = (relayed(hub), drops(hub, "tenantA", DropReason::Confined));
+        let mut reader = hub.reader(edge);
+        arrive(hub, &mut reader, &slice(1, Some((Class::Ctrl, "tenantA")), &lane)).unwrap();
+        let has_passed = relayed(hub) > relayed_before;
+        assert_eq!(drops(hub, "tenantA", DropReason::Confined) - dropped_before, u64::from(!has_passed), "{self:?}");
+        assert_eq!(hub.link(edge).edge().refused.value(), 0, "no violation of the protocol");
+        has_passed
+    }
+}
+
+fn check(edge: usize, allowed: &[Sent<'_>], forbidden: &[Sent<'_>]) {
+    for sent in allowed {
+        assert!(sent.passes(&mut hub(true), edge), "{sent:?}");
+    }
+    for sent in forbidden {
+        assert!(!sent.passes(&mut hub(true), edge), "{sent:?}");
+        assert!(sent.passes(&mut hub(false), edge), "{sent:?}");
+    }
+}
+
+#[test]
+fn a_site_sends_only_what_its_clients_may() {
+    let takeover = Sent { name: "inbox.region-b.press.$MQTT.00", groups_only: true, ..PRESS };
+    let allowed = [
+        PRESS,
+        Sent { reply: "_INBOX.x", ..PRESS },
+        Sent { reply: "$MQTT.answer.1", ..PRESS },
+        Sent { name: "$JS.FC.CREDIT", ..PRESS },
+        Sent { name: "$JS.API.GLOCAL.MQTT.RETAIN", ..PRESS },
+        takeover,
+    ];
+    let forbidden = [
+        Sent { name: "orders.region-a.press", ..PRESS },
+        Sent { name: "readings.region-b.other", ..PRESS },
+        Sent { name: "$JS.API.STREAM.PURGE.readings", ..PRESS },
+        Sent { name: "$JS.south.API.STREAM.PURGE.readings", ..PRESS },
+        Sent { name: "$KV.config.speed", ..PRESS },
+        Sent { name: "$JS.FC.COPY.1", ..PRESS },
+        Sent { reply: "orders.region-a.press", ..PRESS },
+        Sent { name: "inbox.region-a.press.$MQTT.00", ..takeover },
+        Sent { sender: "other/region-b/press", ..PRESS },
+        ADMIN,
+        Sent { name: "$JS.API.GLOCAL.ASK.region-a.a", ..ADMIN },
+        Sent { name: "$JS.API.GLOCAL.MQTT.RETAIN", ..ADMIN },
+    ];
+    check(TO_B, &allowed, &forbidden);
+}
+
+#[test]
+fn the_store_of_a_site_only_answers_and_copies_from_the_home() {
+    let allowed = [
+        STORE,
+        Sent { name: "advisory.connect", ..STORE },
+        Sent { headers: "NATS/1.0\r\nGlocal-Sender: tenantA/region-b/press\r\n\r\n", ..STORE },
+        Sent { name: "$JS.home.API.GLOCAL.COPY.KV_config", reply: "$JS.FC.COPY.1", ..STORE },
+        ANSWER,
+        Sent { name: "$JS.FC.COPY.1", ..ANSWER },
+        Sent { shown: Some("readings.region-b.press"), reply: "$JS.ACK.plant._.S.C.1.2.3.4.5", ..ANSWER },
+    ];
+    let forbidden = [
+        Sent { name: "orders.region-a.press", ..STORE },
+        Sent { name: "$JS.API.STREAM.PURGE.readings", ..STORE },
+        Sent { name: "$JS.south.API.GLOCAL.COPY.readings", ..STORE },
+        Sent { headers: "NATS/1.0\r\nGlocal-Sender: tenantA/region-a/admin\r\n\r\n", ..STORE },
+        Sent { headers: "NATS/1.0\r\nGlocal-Sender: tenantA/region-b/press\r\nglocal-sender: x\r\n\r\n", ..STORE },
+        Sent { reply: "$JS.API.STREAM.PURGE.readings", ..STORE },
+        Sent { name: "orders.region-a.press", ..ANSWER },
+        Sent { name: "$MQTT.answer.1", ..ANSWER },
+        Sent { shown: Some("orders.region-a.press"), ..ANSWER },
+        Sent { reply: "$JS.ACK.S.C.1.2.3.4.5", ..ANSWER },
+        Sent { reply: "$JS.south.API.STREAM.PURGE.readings", ..ANSWER },
+        Sent { sender: "tenantA/region-b/press", ..ANSWER },
+    ];
+    check(TO_B, &allowed, &forbidden);
+}
+
+#[test]
+fn a_site_gets_only_what_its_clients_may_read_or_have_asked_for() {
+    let to_press = Sent { name: "orders.region-b.press", ..ADMIN };
+    let reply = Sent { name: "_INBOX.x", ..ADMIN };
+    let allowed = [to_press, Sent { name: "$JS.plant.API.INFO", ..ADMIN }, ANSWER];
+    check(TO_A, &allowed, &[Sent { name: "orders.region-a.press", ..ADMIN }, ADMIN, reply]);
+
+    let mut hub = hub(true);
+    assert!(Sent { reply: "_INBOX.x", ..PRESS }.passes(&mut hub, TO_B));
+    assert!(reply.passes(&mut hub, TO_A));
+}
+
+#[test]
+fn a_site_cannot_end_or_slow_the_messages_for_others() {
+    let unsendable =
+        |target: &str| Unsendable { class: Class::Ctrl.code(), incarnation: 7, seq: 1, target: target.to_owned() };
+    let cases: [(Control, bool); 4] = [
+        (Delivered { class: Class::Ctrl.code(), incarnation: 7, through: 1, gap: false }.into(), true),
+        (unsendable(NODES[2]).into(), true),
+        (unsendable(NODES[0]).into(), false),
+        (Overflowed { class: Class::Ctrl.code(), incarnation: 7, seq: 1 }.into(), false),
+    ];
+    for ((control, is_allowed), is_confined) in cases.iter().flat_map(|case| [(case, true), (case, false)]) {
+        let mut hub = hub(is_confined);
+        let (kind, body) = control.to_body().unwrap();
+        let routed = encode(&Routed { target: REGION_A, origin: REGION_B, hops: 1, kind, body }.into());
+        let mut reader = hub.reader(TO_B);
+        arrive(&mut hub, &mut reader, &slice(1, Some((Class::Ctrl, "tenantA")), &[announce(), routed].concat()))
+            .unwrap();
+        assert_eq!(drops(&hub, "tenantA", DropReason::Confined), u64::from(is_confined && !is_allowed), "{control:?}");
+    }
+}

@@ -1,0 +1,101 @@
+//! Says in words what a tenant's confined sites may do, and what leaves more to the thief of one than its owner may expect.
+
+use glocal_core::access::bundle::{AgentRule, Region, Section};
+use glocal_core::name::{Label, NodeId};
+
+use crate::words::some;
+
+/// Stands for any region without rules of its own.
+const ANY_SITE: &str = "SITE";
+
+/// Returns the rights of the confined `regions`: one line for all without rules of their own, and one for each other.
+#[must_use]
+pub fn rights(section: &Section, regions: &[Label]) -> Vec<String> {
+    let line = |who: &str, name: &Label| {
+        let region = Region::new(&section.tenant, name, &section.rules);
+        format!("{who} may write {}, and read {}", names(region, true), names(region, false))
+    };
+    let has_own_rules = |name: &&Label| section.rules.iter().any(|rule| rule.region.as_ref() == Some(name));
+    let any = Label::parse(ANY_SITE).ok().map(|any| line("each confined site", &any));
+    any.into_iter()
+        .chain(regions.iter().filter(has_own_rules).map(|name| line(&format!("the region {name}"), name)))
+        .collect()
+}
+
+fn names(region: Region<'_>, write: bool) -> String {
+    let listed = some(region.filters(write));
+    match (region.is_open(write), listed.is_empty()) {
+        (true, _) => "everything".to_owned(),
+        (false, true) => "nothing".to_owned(),
+        (false, false) => listed,
+    }
+}
+
+/// Returns the warnings for a tenant with these confined regions and administrators.
+#[must_use]
+pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let is_open = |name: &Label| {
+        [true, false].into_iter().any(|write| Region::new(&section.tenant, name, &section.rules).is_open(write))
+    };
+    if Label::parse(ANY_SITE).is_ok_and(|any| is_open(&any)) {
+        warnings.push(
+            "a client without rules may do everything, and so may a stolen site; add unlisted = \"deny\"".to_owned(),
+        );
+    }
+    let shared =
+        some(section.rules.iter().filter(|rule| is_shared_right(rule)).map(|rule| format!("'{}'", rule.filter)));
+    if !shared.is_empty() {
+        warnings.push(format!("each site may write {shared}, and so act for all others; put {{region}} into these rules, or give them a region"));
+    }
+    let exposed = some(administrators.iter().filter(|one| regions.contains(one.region())));
+    if !exposed.is_empty() {
+        warnings.push(format!(
+            "the thief of a site can act as the administrator {exposed}; choose one in the region of the home"
+        ));
+    }
+    warnings
+}
+
+fn is_shared_right(rule: &AgentRule) -> bool {
+    let is_by_region = rule.region.is_some() || rule.filter.tokens().any(|token| token == "{region}");
+    rule.write && !rule.deny && !rule.is_closing() && !is_by_region
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::name::TenantId;
+
+    use super::*;
+    use crate::plan::parse_part;
+
+    fn section(file: &str) -> Section {
+        Section::new(TenantId::parse("acme").unwrap(), [0; 32]).with_part(parse_part(file, "file").unwrap().1, 0)
+    }
+
+    #[test]
+    fn the_rights_of_sites_are_told_with_their_dangers() {
+        let rule = |more: &str| format!("[[rule]]\neffect = 'allow'\naccess = 'write'\n{more}\n");
+        let own = rule("filter = 'readings.{region}.{agent}'");
+        let plant = [Label::parse("plant").unwrap()];
+        let closed = section(&format!(
+            "unlisted = 'deny'\nconfine_sites = true\n{own}{}",
+            rule("region = 'plant'\nfilter = 'x'")
+        ));
+        assert!(closed.confines_sites());
+        let lines = rights(&closed, &plant);
+        assert_eq!(lines[0], "each confined site may write readings.SITE.*, and read nothing");
+        assert!(
+            lines[1].starts_with("the region plant may write ") && lines[1].contains("readings.plant.*"),
+            "{lines:?}"
+        );
+        assert_eq!(warnings(&closed, &plant, &[NodeId::parse("hq/admin").unwrap()]), [""; 0]);
+
+        let open = section(&rule("filter = 'logs.{agent}'"));
+        let found = warnings(&open, &plant, &[NodeId::parse("plant/bob").unwrap()]);
+        assert!(
+            found[0].contains("unlisted") && found[1].contains("'logs.{agent}'") && found[2].contains("plant/bob"),
+            "{found:?}"
+        );
+    }
+}

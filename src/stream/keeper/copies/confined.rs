@@ -1,0 +1,108 @@
+//! Checks the copies between a [confined site](glocal_core::access::bundle::Confinement) and other stores.
+//!
+//! The edge has let the requests and batches pass unread. The site's name comes from the broker at which they have entered, and never from
+//! their payload.
+
+use glocal_core::access::bundle::Region;
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use glocal_core::name::{RawName, SiteName};
+use glocal_core::sender;
+
+use crate::config::StreamConfig;
+use crate::keeper::{Keeper, Rights};
+use crate::protocol::{Message, Mode, Request, Want};
+
+/// Reason why a store serves the request of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::keeper) enum Warrant {
+    /// The rights of the creator that it names.
+    Creator,
+    /// The home has told the confined site to mirror this bucket. That allows one copy.
+    Definition,
+}
+
+impl Keeper {
+    /// Checks that a confined site asks under its own name. Returns its region, or `None` for any other sender.
+    pub(in crate::keeper) fn confined_asker(
+        &self,
+        store: &str,
+        sender: &dyn Rights,
+    ) -> Result<Option<Region<'_>>, ApiError> {
+        let site = self.sites.confinement.as_ref().and_then(|_| sender.site());
+        let Some((site, region)) =
+            site.and_then(|site| self.sites.confined(site.as_str()).map(|region| (site, region)))
+        else {
+            return Ok(None);
+        };
+        if site.as_str() == store { Ok(Some(region)) } else { Err(ApiError::not_permitted()) }
+    }
+
+    /// Checks that a confined site acts only for its own clients, or for a definition of the home.
+    pub(in crate::keeper) fn warrant(
+        &self,
+        origin: &str,
+        request: &Request,
+        sender: &dyn Rights,
+    ) -> Result<Warrant, ApiError> {
+        let Some(region) = self.confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
+        let stream = self.catalog.stream_id(origin).and_then(|id| self.catalog.stream(id));
+        let marked = stream.ok().map(|stream| &stream.row.config).filter(|config| config.is_at_sites());
+        let marked = marked.filter(|_| self.site().is_none() && request.stream == origin);
+        match request.want {
+            Want::End => Ok(Warrant::Creator),
+            Want::Messages if request.mode == Mode::Bucket && marked.is_some_and(StreamConfig::is_bucket) => {
+                Ok(Warrant::Definition)
+            }
+            // The site asks for the author of the definition, and learns only yes or no.
+            Want::Claim if marked.is_some() => Ok(Warrant::Creator),
+            Want::Messages | Want::Purge { .. } | Want::Claim if region.has_client(&request.creator) => {
+                Ok(Warrant::Creator)
+            }
+            Want::Messages | Want::Purge { .. } | Want::Claim => Err(only_own_clients(&request.store)),
+        }
+    }
+
+    /// At a confined site, refuses a new copy that its origin would not serve.
+    pub(in crate::keeper) fn check_served(
+        &self,
+        config: &StreamConfig,
+        store: &str,
+        creator: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        let own = self.store_name();
+        let Some(region) = self.sites.confinement.as_ref().and_then(|confinement| confinement.of_site(own)) else {
+            return Ok(());
+        };
+        if store == own || config.is_at_sites() {
+            return Ok(());
+        }
+        if store != SiteName::HOME {
+            return Err(refusal(format!("the site '{own}' is confined, and copies only from the home")));
+        }
+        if region.has_client(creator.author().name()) { Ok(()) } else { Err(only_own_clients(own)) }
+    }
+
+    /// Checks a message that was copied from the store `from`. Returns it without its sender, if a confined site has named a stranger.
+    ///
+    /// The site may have acknowledged it under older rules. So a refusal stops the copy, and skips nothing.
+    pub(in crate::keeper) fn check_copied(&self, from: &str, message: Message) -> Result<Message, ApiError> {
+        let Some(region) = self.sites.confined(from) else { return Ok(message) };
+        if !RawName::parse(message.subject.as_bytes()).is_ok_and(|name| region.may_store(name)) {
+            return Err(refusal(format!(
+                "the site '{from}' is confined, and its clients may not write the subject of its message {}; \
+                 grant that right, or delete the message at the site",
+                message.seq
+            )));
+        }
+        let forged = sender::without(&message.headers).filter(|_| !sender::names_only(region, &message.headers));
+        Ok(Message { headers: forged.map_or(message.headers, Into::into), ..message })
+    }
+}
+
+fn only_own_clients(site: &str) -> ApiError {
+    refusal(format!("the site '{site}' is confined, and acts at the home only for the clients of its own region"))
+}
+
+fn refusal(reason: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorKind::NotPermitted, format!("permission denied: {reason}"))
+}

@@ -1,0 +1,98 @@
+//! Limits the exchange of MQTT messages and filters with a [confined site](glocal_core::access::bundle::Confinement) to the rights of
+//! its region. The home checks both directions.
+
+use bytes::Bytes;
+use glocal_core::access::bundle::Region;
+use glocal_core::access::identity::Credential;
+use glocal_core::mqtt::message::Message;
+use glocal_core::name::{REPLY_TOKEN, RawFilter, RawName};
+use glocal_core::sender;
+use glocal_core::time::UnixTime;
+
+use super::super::entry::{Item, Want, WantChange};
+use super::super::{Number, Sessions};
+use crate::keeper::Keeper;
+use crate::keeper::bounds::ledger::AccountId;
+use crate::keeper::requests::answers::rewrite;
+use crate::keeper::writers::WRITER_HEADER;
+
+impl Sessions {
+    fn confined<'k>(&self, keeper: &'k Keeper, number: Number) -> Option<Region<'k>> {
+        keeper.sites.confinement.as_ref()?;
+        keeper.sites.confined(self.peers.get(&number)?.site.as_ref()?.as_str())
+    }
+
+    /// Returns true if a peer may get a message with this name.
+    pub(super) fn may_get(&self, keeper: &Keeper, number: Number, name: &str) -> bool {
+        self.confined(keeper, number)
+            .is_none_or(|region| RawName::parse_text(name).is_ok_and(|name| region.may_read(name)))
+    }
+
+    /// Returns true if a peer may learn that others have a filter.
+    pub(super) fn may_learn(&self, keeper: &Keeper, number: Number, filter: &RawFilter) -> bool {
+        self.confined(keeper, number).is_none_or(|region| region.may_write_some(filter))
+    }
+
+    /// Returns true if an entry may go to a peer.
+    pub(super) fn may_queue(&self, keeper: &Keeper, number: Number, item: &Item) -> bool {
+        if self.confined(keeper, number).is_none() {
+            return true;
+        }
+        match item {
+            Item::Message(.., encoded) => {
+                Message::decode(encoded).is_some_and(|message| self.may_get(keeper, number, message.name))
+            }
+            Item::Want(change) => self.may_learn(keeper, number, &change.filter),
+            // These name only the site's own filters, or nothing.
+            Item::Unfollowed(_) | Item::ValuesBegin(_) | Item::ValuesEnd(_) | Item::Restored(_) => true,
+            Item::Check(_) | Item::AskList | Item::ListBegin | Item::ListEnd | Item::Nothing => true,
+        }
+    }
+
+    /// Returns true if a message from a peer is one that a client of its region could have published.
+    pub(super) fn may_take(&self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
+        let Some(region) = self.confined(keeper, number) else { return true };
+        let writes = |name: &[u8]| RawName::parse(name).is_ok_and(|name| region.may_write(name));
+        let is_own_author = match Credential::decode(message.author, UnixTime(0)) {
+            // The rights of an author, also on the reply subject, are checked as for any peer.
+            Some(author) => author.leaf.region.as_ref() == Some(region.name()),
+            None => {
+                message.reply.is_empty() || message.reply.starts_with(REPLY_TOKEN.as_bytes()) || writes(message.reply)
+            }
+        };
+        is_own_author && writes(message.name.as_bytes()) && sender::names_only(region, message.headers)
+    }
+
+    /// Returns a retained value without an author as one that its site pays for. Its header could name a client elsewhere. The values
+    /// that a restored home has asked for keep their writers.
+    pub(super) fn with_true_payer(&self, keeper: &Keeper, number: Number, encoded: Bytes) -> Bytes {
+        let is_unproved = |message: &Message<'_>| message.author.is_empty() && message.writer.is_some();
+        let is_checked = self.confined(keeper, number).is_some() && !self.owes_values(number);
+        let Some(message) = Message::decode(&encoded).filter(|message| is_checked && is_unproved(message)) else {
+            return encoded;
+        };
+        let AccountId(site) = self.account_of(number);
+        let headers = rewrite(message.headers, &[(WRITER_HEADER, &format!("{site:016x} 0 0 0"))], &[]);
+        Message { headers: &headers, ..message }.encode().into()
+    }
+
+    /// Returns the demand of a peer as this store takes it, or `None` if no client of its region may have the filter.
+    pub(super) fn checked_want(&self, keeper: &Keeper, number: Number, change: WantChange) -> Option<WantChange> {
+        let Some(region) = self.confined(keeper, number) else { return Some(change) };
+        // A hash does not show the region of its name, so each region has accounts of its own.
+        let payer = change.payer.map(|AccountId(name)| AccountId::of(&format!("@{} {name}", region.name())));
+        (change.want == Want::Nothing || region.may_subscribe(&change.filter)).then_some(WantChange { payer, ..change })
+    }
+
+    /// Compares the lists of filters with all sites again, if the rights of confined ones have changed.
+    pub(super) fn review_rights(&mut self, keeper: &mut Keeper) {
+        if keeper.site().is_some() || self.confinement == keeper.sites.confinement {
+            return;
+        }
+        self.confinement.clone_from(&keeper.sites.confinement);
+        for number in self.peers.keys().copied().collect::<Vec<_>>() {
+            self.peers.entry(number).and_modify(|peer| peer.needs_check = true);
+            self.append_item(keeper, number, Item::AskList);
+        }
+    }
+}
