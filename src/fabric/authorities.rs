@@ -2,7 +2,6 @@
 //!
 //! Keys and the start of validity stay. So all leaves and bundles stay valid under the new certificates.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use glocal_core::name::Label;
@@ -16,7 +15,7 @@ use crate::key_files::read_certificates;
 use crate::node_config::SIGNING_CERTIFICATE;
 use crate::pki::{self, Ca, PkiError};
 use crate::plan::Plan;
-use crate::rekey::History;
+use crate::rekey::{History, unused_certificates};
 
 /// A certificate that the root has signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +48,7 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
 pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<(), FileError> {
     let epoch = History::read(directory, &[])?.epoch();
     let is_by_root = |path: &Path| first(&directory.join(path)).is_ok_and(|old| pki::is_signed_by(&old, root.der()));
-    let unused = unused(plan, directory)?.into_iter().filter(|(path, _)| is_by_root(path));
+    let unused = unused_certificates(plan, directory)?.into_iter().filter(|(path, _)| is_by_root(path));
     for (path, region) in paths(plan).into_iter().chain(unused) {
         let file = directory.join(path);
         let old = first(&file)?;
@@ -67,40 +66,15 @@ pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<
     Ok(())
 }
 
-/// The path of a certificate, with its region if it is that of a CA.
-type Place = (PathBuf, Option<Label>);
-
-/// Returns the places for the certificates of regions and re-signers that have left the plan. An apply would use these again if they
-/// came back. Not each place has a file.
-pub(crate) fn unused(plan: &Plan, directory: &Path) -> Result<Vec<Place>, FileError> {
-    let mut found = Vec::new();
-    for name in names_in(&directory.join("regions"))? {
-        let region = name.to_str().and_then(|name| Label::parse(name).ok());
-        found.extend(region.map(ca_of));
-    }
-    for name in names_in(&directory.join("nodes"))? {
-        found.push((Path::new("nodes").join(name).join(SIGNING_CERTIFICATE), None));
-    }
-    let used = paths(plan);
-    found.retain(|place| !used.contains(place));
-    Ok(found)
-}
-
-fn names_in(folder: &Path) -> Result<Vec<OsString>, FileError> {
-    let entries = std::fs::read_dir(folder).map_err(FileError::at(folder))?;
-    entries.map(|entry| Ok(entry.map_err(FileError::at(folder))?.file_name())).collect()
-}
-
-fn ca_of(region: Label) -> Place {
-    (format!("regions/{region}/ca.pem").into(), Some(region))
-}
-
-fn paths(plan: &Plan) -> Vec<Place> {
+/// Returns the paths of the certificates, each with its region if it is that of a CA.
+fn paths(plan: &Plan) -> Vec<(PathBuf, Option<Label>)> {
     let mut paths = vec![(PathBuf::from("bundle/bundle-key.pem"), None)];
     if let Some(resigner) = plan.resigner.as_ref().and_then(|resigner| plan.node(resigner)) {
         paths.push((Path::new("nodes").join(resigner.directory()).join(SIGNING_CERTIFICATE), None));
     }
-    paths.extend(plan.regions.iter().cloned().map(ca_of));
+    for region in &plan.regions {
+        paths.push((format!("regions/{region}/ca.pem").into(), Some(region.clone())));
+    }
     paths
 }
 

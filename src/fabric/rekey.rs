@@ -27,7 +27,6 @@ pub use self::history::{Phase, Rekey, links, retired_cas, retired_roots};
 use self::history::{RETIRED_ROOTS, ROOTS, STATE, retired_cas_file};
 use self::journal::Journal;
 pub use self::journal::{complete, is_interrupted};
-use crate::authorities;
 use crate::error::ApplyError;
 use crate::files::FileError;
 use crate::key_files::{LINKS, read_certificates};
@@ -190,11 +189,30 @@ fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[Certi
 
 /// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came back.
 fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), FileError> {
-    for (file, _) in authorities::unused(plan, directory)? {
+    for (file, _) in unused_certificates(plan, directory)? {
         journal.delete(file.with_extension("key"));
         journal.delete(file);
     }
     Ok(())
+}
+
+/// Returns the paths for the certificates of these keys, each with its region if it is that of a CA. Not each path has a file.
+pub(crate) fn unused_certificates(plan: &Plan, directory: &Path) -> Result<Vec<(PathBuf, Option<Label>)>, FileError> {
+    let mut used: Vec<_> = plan.regions.iter().map(ca_file).collect();
+    used.extend(bundle_key_files(plan).into_iter().map(|[certificate, _]| certificate));
+    let mut unused = Vec::new();
+    for (parent, name) in [("regions", "ca.pem"), ("nodes", SIGNING_CERTIFICATE)] {
+        let folder = directory.join(parent);
+        for entry in std::fs::read_dir(&folder).map_err(FileError::at(&folder))? {
+            let owner = entry.map_err(FileError::at(&folder))?.file_name();
+            let file = Path::new(parent).join(&owner).join(name);
+            let region = owner.to_str().and_then(|owner| Label::parse(owner).ok()).filter(|_| parent == "regions");
+            if !used.contains(&file) && (parent == "nodes" || region.is_some()) {
+                unused.push((file, region));
+            }
+        }
+    }
+    Ok(unused)
 }
 
 fn ca_file(region: &Label) -> PathBuf {
