@@ -7,10 +7,20 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # shellcheck source=run/lib/join.sh
 source "$REPO/run/lib/join.sh"
 
-usage() { say 'usage: run/tests/stolen_site_test.sh    EARLIER_BIN names the program of the stolen site; by default it is MESH_BIN'; }
+usage() {
+    cat <<'END'
+usage: run/tests/stolen_site_test.sh [--guards]
 
+EARLIER_BIN names the program of the stolen site; by default it is MESH_BIN.
+
+  --guards   also shows that each guard is needed. GUARDS_BIN names a program that can switch them off
+END
+}
+
+GUARDS=false
 case $* in
     '') ;;
+    --guards) GUARDS=true ;;
     -h | --help) usage && exit 0 ;;
     *) usage >&2 && exit 2 ;;
 esac
@@ -36,6 +46,33 @@ attack() {
     on thief pub orders.south.pump.x "forged-$1" --class ctrl || true
     on thief kv put config speed "forged-$1" --timeout 2s || true
     eventually 20 orders_pass "after-$1" && eventually 20 readings_pass "after-$1"
+}
+
+# restart_without GUARD: with '', all guards are on.
+restart_without() {
+    local host
+    for host in hq b2; do
+        stop_broker "$host"
+        GLOCAL_GUARDS_OFF=$1 MESH_BIN=$GUARDS_BIN start_broker "$host" || return 1
+    done
+    eventually 30 has_edges_up hq 2
+}
+
+# succeeds_for LISTENER WORD: the listeners may still be on their way back.
+succeeds_for() { attack "${2#*-}" && has_heard "$1" "$2"; }
+
+check_guards() {
+    must 'the others start without the check of what leaves a region' restart_without outwards
+    check 'the thief gives an order' eventually 30 succeeds_for orders forged-outwards
+    check 'and changes a setting' speed_is forged-outwards
+    check 'but still gets no order' has_not_heard loot secret-outwards
+    must 'they start without the check of what enters' restart_without inwards
+    check 'the thief gets an order' eventually 30 succeeds_for loot secret-inwards
+    check 'but gives none' has_not_heard orders forged-inwards
+    must "they start without the store's checks" restart_without confined-store
+    must 'the thief stores a reading of the other site' on thief stream put readings.south.pump.x forged-unguarded
+    check 'the home takes it' eventually 30 home_has forged-unguarded
+    must 'they start with all guards' restart_without ''
 }
 
 must 'the controller starts' start_controller acme
@@ -86,6 +123,7 @@ check 'the copy goes on' eventually 60 home_has plant-2
 check "the hub's log names the broker" eventually 10 log_has hq "from plant/b1: its region of 'acme' is confined"
 check 'the hub counts the messages' test "$(metric hq glocal_dropped_total reason=confined)" -gt 0
 check 'the bridge has stayed' log_lacks hq 'refusals'
+if $GUARDS; then check_guards; fi
 
 sed -i '/^confine_sites/d' "$FILE"
 must 'the tenant removes the key' on hq tenant apply "$FILE"
@@ -94,6 +132,13 @@ check 'without the key, the thief gets the order' eventually 10 has_heard loot s
 check 'gives one' eventually 10 has_heard orders forged-open
 check 'changes the setting' speed_is forged-open
 check 'and purges the home' on thief stream purge readings --site home --yes
+
+must 'the administrator makes a copy between the sites' on hq stream create spare --site south --source readings@plant
+must 'the administrator listens at a site' listen visitor hq sub visits --server "127.0.0.1:$(node_key b2 broker_port)"
+sed -i '1i confine_sites = true' "$FILE"
+preview=$(on hq tenant apply "$FILE" --dry-run 2>&1)
+check 'the apply of the key names the client that would stop' grep 'lose their sessions there: hq/.* at south/b2$' <<<"$preview"
+check 'and the copy' grep 'stop copying from other sites: spare at south$' <<<"$preview"
 
 must 'the operator revokes the broker' on hq revoke --broker plant/b1
 check 'it loses its edge' eventually 20 has_edges_up b1 0

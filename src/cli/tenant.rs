@@ -29,6 +29,7 @@ use super::units::seconds;
 
 mod cautions;
 mod change;
+mod confinement;
 mod declared;
 mod desk;
 mod requests;

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod health;
+mod kept;
 mod rest;
 mod returns;
 mod usage;
@@ -35,6 +36,7 @@ use self::credentials::{
     credentials, first_roots, follow_rekey, follow_waiting, new_certificate, of_file, renew, store_successors,
     take_waiting,
 };
+use self::kept::Kept;
 use crate::directory::{digest_of, envelope_of, write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
@@ -299,11 +301,12 @@ struct Fetched {
 
 async fn keep_fetching(context: &Context) {
     let mut fetched = Fetched::default();
+    let mut kept = Kept::new(context);
     let mut followed = String::new();
     let mut pause = LOOK;
     loop {
         let mut changes = context.changes.subscribe();
-        let mut failure = fetch(context, &mut fetched).await.err();
+        let mut failure = fetch(context, &mut fetched, &mut kept).await.err();
         returns::keep_witness(context);
         if may_lack_rekey(context, failure.as_ref(), fetched.tag != followed) {
             // Neighbours get the time to take the bundle that admits the next certificate.
@@ -374,7 +377,7 @@ fn may_lack_rekey(context: &Context, failure: Option<&EnrollError>, is_new_answe
 }
 
 /// Reports the last answer, waits for the next one, and puts it into force.
-async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollError> {
+async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Result<(), EnrollError> {
     let options = credentials::running(context)?;
     let controller = Controller::of(&options)?;
     ask_again(context, &controller).await?;
@@ -392,8 +395,9 @@ async fn fetch(context: &Context, fetched: &mut Fetched) -> Result<(), EnrollErr
         join(KNOWN_EXTENSIONS.iter()).replace(' ', ""),
         roots_parameter(&options.root_certificates()?)
     );
+    let poller = kept.share(context, controller.clone());
     let answer = tokio::select! {
-        answer = controller.poll::<NodeFiles>(&path) => answer,
+        answer = poller.poll::<NodeFiles>(&path) => answer,
         () = rest::until(context, fetched, true), if !rests => return Ok(()),
         () = controller_returns(context), if !tag.is_empty() => {
             // The open request may wait at the controller's old address.

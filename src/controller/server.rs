@@ -2,8 +2,9 @@
 //!
 //! It runs on a thread of its own, so a flood here takes at most one core, and no time slice of any session.
 //!
-//! A connection carries one request. Until its sender is known as a broker or an administrator, it holds a place in a pool of
-//! handshakes, and has the time of a handshake. All work on the disk goes through the [`queues`].
+//! A connection carries one request, except that each broker may keep one for its polls and one for its usage. Until its sender is
+//! known as a broker or an administrator, it holds a place in a pool of handshakes, and has the time of a handshake.
+//! All work on the disk goes through the [`queues`].
 
 mod administrators;
 mod agents;
@@ -21,8 +22,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use glocal_core::limits::{
@@ -39,12 +40,13 @@ use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
 use glocal_node::net::{check_plain_head, dated, sockets};
 use glocal_node::trust::{tls, unix_now};
 use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -75,6 +77,8 @@ pub(crate) struct Controller {
     fetches: fetches::Fetches,
     /// Brokers whose last records of usage have named a tenant of others.
     foreign_usage: Mutex<std::collections::BTreeSet<NodeId>>,
+    /// Connection of each broker's latest call about usage.
+    usage_callers: Mutex<std::collections::BTreeMap<NodeId, Weak<Caller>>>,
     authorities: est::Authorities,
     queues: Queues,
     listings: Arc<Semaphore>,
@@ -101,6 +105,7 @@ impl Controller {
             plan: Mutex::new(KnownPlan { stamp: None, plan: Arc::new(plan) }),
             is_settled: AtomicBool::new(!has_neighbour),
             foreign_usage: Mutex::default(),
+            usage_callers: Mutex::default(),
             // The controller may have stopped between a join and the apply.
             has_new_leaf: AtomicBool::new(true),
             fetches: fetches::Fetches::default(),
@@ -235,15 +240,26 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         chain,
         known: CancellationToken::new(),
         replaced: CancellationToken::new(),
+        kept: Notify::new(),
         turn: std::sync::OnceLock::new(),
     });
     let service = hyper::service::service_fn(|request| {
+        let may_keep = [api::NODE, api::BROKER_USAGE].contains(&request.uri().path());
         let answered = answer(Arc::clone(&controller), Arc::clone(&peer), request);
-        // A joining machine compares its clock with the date.
-        async { Ok::<_, std::convert::Infallible>(dated(answered.await)) }
+        let peer = &peer;
+        async move {
+            let mut response = answered.await;
+            if may_keep && response.status().is_success() && peer.known.is_cancelled() {
+                peer.kept.notify_one();
+            } else {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            // A joining machine compares its clock with the date.
+            Ok::<_, std::convert::Infallible>(dated(response))
+        }
     });
     let mut builder = http1::Builder::new();
-    builder.keep_alive(false).max_buf_size(ENROLL_HEAD_BYTES_MAX);
+    builder.max_buf_size(ENROLL_HEAD_BYTES_MAX);
     let mut http = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
     match place.step(timeout, peer.known.run_until_cancelled(http.as_mut())).await {
@@ -251,7 +267,11 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         Ok(None) => {
             drop(place);
             // A peer that has disconnected or is too slow needs no answer. A replaced request is polled once more, and says why it ends.
-            let _ = tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.replaced.run_until_cancelled(http)).await;
+            let idle = async { while tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.kept.notified()).await.is_ok() {} };
+            tokio::select! {
+                _ = peer.replaced.run_until_cancelled(http) => {}
+                () = idle => {}
+            }
         }
         Ok(Some(Err(_))) | Err(_) => controller.context.controller.enrolment.refused.add(1),
     }

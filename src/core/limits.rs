@@ -4,6 +4,7 @@
 
 mod administration;
 mod calls;
+mod calm;
 mod client;
 mod cuts;
 mod enrolment;
@@ -30,6 +31,7 @@ mod usage;
 
 pub use administration::*;
 pub use calls::*;
+pub use calm::*;
 pub use client::*;
 pub use cuts::*;
 pub use enrolment::*;

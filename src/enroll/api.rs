@@ -38,7 +38,7 @@ pub const BROKER_USAGE: &str = "/glocal/v1/node/usage";
 pub const RETURNS: &str = "/glocal/v1/returns";
 
 /// Answer of [`REACH`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
     /// Regions of the tenant.
     pub regions: Vec<String>,
@@ -53,6 +53,9 @@ pub struct Reach {
     /// Regions that have a site of the tenant, but not its home. Releases before 0.9.0 do not list them.
     #[serde(default)]
     pub site_regions: Vec<String>,
+    /// Sites in these regions.
+    #[serde(default)]
+    pub sites: Vec<String>,
 }
 
 /// Answer of [`ENROLLED`]. Names have the form `<tenant>/<region>/<name>`.

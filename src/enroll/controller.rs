@@ -1,4 +1,5 @@
-//! HTTP client for the *controller*, the broker that enrols machines and renews their certificates. Each call has a connection of its own.
+//! HTTP client for the *controller*, the broker that enrols machines and renews their certificates. Each call has a connection of its own,
+//! unless the caller keeps one.
 
 use std::io;
 use std::sync::Arc;
@@ -9,13 +10,11 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use glocal_client::dial::{self, Foreign, Proxy};
 use glocal_client::{Address, ConnectOptions, Scheme};
-use glocal_core::limits::{ENROLL_ANSWER_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
+use glocal_core::limits::{FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
 use glocal_core::name::HostPort;
 use glocal_core::text::printable;
-use glocal_core::time::UnixTime;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use rustls::CertificateError;
 use rustls_pki_types::ServerName;
 use serde::Serialize;
@@ -24,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::connection::{Answer, Connection, ExchangeError, KeptConnection};
 use crate::{Chain, EnrollError, Secret, Token, api, pin};
 
 /// Time limit of an answer. The controller holds back some of them.
@@ -50,13 +50,7 @@ pub struct Controller {
     tls: Arc<rustls::ClientConfig>,
     secret: Option<Secret>,
     proxy: Option<Proxy>,
-}
-
-/// A successful answer.
-pub(crate) struct Answer {
-    pub(crate) body: Bytes,
-    /// Time of the controller.
-    pub(crate) date: Option<UnixTime>,
+    kept: Option<KeptConnection>,
 }
 
 impl Controller {
@@ -103,7 +97,13 @@ impl Controller {
 
     fn new(address: HostPort, mut tls: rustls::ClientConfig, proxy: Option<&Proxy>) -> Self {
         tls.alpn_protocols = vec![ALPN.to_vec()];
-        Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned() }
+        Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned(), kept: None }
+    }
+
+    /// Makes calls use the kept connection, and leave theirs there. They must bear a repetition, which follows if that one has ended.
+    #[must_use]
+    pub fn keeping(self, kept: &KeptConnection) -> Self {
+        Self { kept: Some(kept.clone()), ..self }
     }
 
     /// Returns the proxy of its calls, even if the controller's host is exempt from the proxy.
@@ -171,7 +171,6 @@ impl Controller {
         path: &str,
         content: Option<(&str, Vec<u8>)>,
     ) -> Result<Answer, EnrollError> {
-        let no_answer = |cause: String| EnrollError::NoAnswer { address: self.address.clone(), cause };
         let mut request = Request::builder().method(method).uri(path).header(header::HOST, self.address.to_string());
         if let Some(secret) = &self.secret {
             let credentials = BASE64_STANDARD.encode(format!("token:{}", secret.reveal()));
@@ -184,10 +183,12 @@ impl Controller {
         }
         let request = request.body(Full::from(body)).map_err(|error| EnrollError::Refused(error.to_string()))?;
 
-        let stream = self.connect().await?;
-        let exchanged = tokio::time::timeout(ANSWER_TIMEOUT, exchange(stream, request)).await;
-        let exchanged = exchanged.map_err(|_| no_answer("timed out".to_owned()))?;
-        let (status, answer) = exchanged.map_err(|error| no_answer(error.to_string()))?;
+        let (answer, connection) = self.exchange(request).await?;
+        let status = answer.status;
+        match &self.kept {
+            Some(kept) if status.is_success() => kept.put(connection),
+            _ => drop(in_time(connection.close()).await),
+        }
         if status.is_success() {
             return Ok(answer);
         }
@@ -199,6 +200,20 @@ impl Controller {
             return Err(EnrollError::Duplicate(text));
         }
         Err(EnrollError::Refused(text))
+    }
+
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(Answer, Connection), EnrollError> {
+        let no_answer = |cause: String| EnrollError::NoAnswer { address: self.address.clone(), cause };
+        let late = || no_answer("timed out".to_owned());
+        let failed = |error: ExchangeError| no_answer(error.to_string());
+        if let Some(mut connection) = self.kept.as_ref().and_then(KeptConnection::take)
+            && let Ok(answer) = in_time(connection.exchange(request.clone())).await.ok_or_else(late)?
+        {
+            return Ok((answer, connection));
+        }
+        let mut connection = Connection::open(self.connect().await?).await.map_err(failed)?;
+        let answer = in_time(connection.exchange(request)).await.ok_or_else(late)?.map_err(failed)?;
+        Ok((answer, connection))
     }
 
     async fn connect(&self) -> Result<TlsStream<TcpStream>, EnrollError> {
@@ -222,22 +237,8 @@ impl Controller {
     }
 }
 
-async fn exchange(
-    stream: TlsStream<TcpStream>,
-    request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Answer), Box<dyn std::error::Error + Send + Sync>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let receive = async move {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
-        let date = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(crate::unix_time);
-        let body = Limited::new(response.into_body(), ENROLL_ANSWER_BYTES_MAX).collect().await?.to_bytes();
-        Ok((status, Answer { body, date }))
-    };
-    // The connection ends when the sender is dropped. Its errors also reach the receiver.
-    let (received, _) = tokio::join!(receive, connection);
-    received
+async fn in_time<T>(exchange: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(ANSWER_TIMEOUT, exchange).await.ok()
 }
 
 fn distrust(error: &rustls::Error) -> String {

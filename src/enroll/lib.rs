@@ -24,6 +24,7 @@ mod address_book;
 pub mod api;
 mod authorities;
 mod chain;
+mod connection;
 mod controller;
 #[doc(hidden)]
 pub mod device;
@@ -41,6 +42,7 @@ pub use address_book::AddressBook;
 #[doc(hidden)]
 pub use authorities::{Authorities, root_name, roots_parameter};
 pub use chain::Chain;
+pub use connection::KeptConnection;
 pub use controller::{Controller, with_proxy};
 pub use error::EnrollError;
 pub use file::{check_writable, replace_file};

@@ -28,14 +28,14 @@ use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{DEAD_ROUND_TRIPS, DIAL_MS_MAX, HANDSHAKE_MS_MAX};
-use glocal_core::mesh::edge::{EdgeKey, TenantSet};
+use glocal_core::mesh::edge::{EdgeKey, Pace, TenantSet};
 use glocal_engine::bridge::allowance::Allowance;
 use glocal_engine::bridge::handshake::{HandshakeError, check_hello, hello};
 use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
-use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_DEDICATED, FEATURE_METERED, Ready};
+use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, Ready};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -71,8 +71,8 @@ struct Candidate {
 struct Dialled {
     edge: EdgeKey,
     number: u64,
-    /// True if the bundle called the edge metered.
-    asks_metered: bool,
+    /// Pace for which the connection has its timers.
+    asked: Pace,
 }
 
 impl Candidate {
@@ -164,8 +164,8 @@ struct Introduction {
     peer: BridgeHello,
     /// True if both ends have agreed that each tenant has a connection of its own.
     is_dedicated: bool,
-    /// True if the dialler has asked for a metered edge, and the accepter knows such edges.
-    is_metered: bool,
+    /// Pace that the dialler has asked for, if the accepter knows it.
+    pace: Pace,
 }
 
 /// Exchanges hellos. The dialler sends first. On the accepting side, `accepted` contains the dialler's hello.
@@ -177,10 +177,10 @@ async fn exchange_hello(
     let shared = &context.shared;
     let peer_node = candidate.principal.node().ok_or_else(|| Ended::new(Failure::WrongName, "no broker name"))?;
     let connection = &candidate.connection;
-    let (mut control, edge, peer) = if let Some(Dialled { edge, number, asks_metered }) = candidate.dialled {
+    let (mut control, edge, peer) = if let Some(Dialled { edge, number, asked }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&with_timing(hello(shared, link.edge(), number), asks_metered).into()).await?;
+        control.writer.send(&with_pace(hello(shared, link.edge(), number), asked).into()).await?;
         let peer = control.hello().await?;
         if check_hello(shared, &peer, peer_node)? != edge {
             return Err(HandshakeError::Edge.into());
@@ -198,22 +198,34 @@ async fn exchange_hello(
             }
         };
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
-        let own = with_timing(hello(shared, link.edge(), peer.dial), peer.features & FEATURE_METERED != 0);
+        let own = with_pace(hello(shared, link.edge(), peer.dial), pace_of(&peer));
         control.writer.send(&own.into()).await?;
         (control, edge, peer)
     };
     control.hello_done();
     let is_dedicated = peer.features & FEATURE_DEDICATED != 0;
-    let is_metered =
-        peer.features & FEATURE_METERED != 0 && candidate.dialled.is_none_or(|dialled| dialled.asks_metered);
-    Ok(Introduction { edge, control, peer, is_dedicated, is_metered })
+    let is_agreed = candidate.dialled.is_none_or(|dialled| dialled.asked == pace_of(&peer));
+    let pace = if is_agreed { pace_of(&peer) } else { Pace::Fast };
+    Ok(Introduction { edge, control, peer, is_dedicated, pace })
 }
 
-const fn with_timing(mut hello: BridgeHello, is_metered: bool) -> BridgeHello {
-    if is_metered {
-        hello.features |= FEATURE_METERED;
-    }
+const fn with_pace(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
+    hello.features |= match pace {
+        Pace::Fast => 0,
+        Pace::Calm => FEATURE_CALM,
+        Pace::Metered => FEATURE_METERED,
+    };
     hello
+}
+
+const fn pace_of(hello: &BridgeHello) -> Pace {
+    if hello.features & FEATURE_METERED != 0 {
+        Pace::Metered
+    } else if hello.features & FEATURE_CALM != 0 {
+        Pace::Calm
+    } else {
+        Pace::Fast
+    }
 }
 
 /// Makes this bridge the holder of its edge. Returns the token that ends it, and its number.
@@ -273,8 +285,8 @@ async fn serve_bridge(
     let Some(link) = context.shared.link(edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
-    link.edge().set_metered(introduction.is_metered);
-    if !introduction.is_metered && candidate.dialled.is_some_and(|dialled| dialled.asks_metered) {
+    link.edge().set_pace(introduction.pace);
+    if introduction.pace != Pace::Metered && candidate.dialled.is_some_and(|dialled| dialled.asked == Pace::Metered) {
         tracing::warn!(edge = %link.edge().name(), "the edge is not metered, because its peer has an earlier release");
     }
     let exchanged = exchange_allowed(context, &link, &candidate.connection, &mut introduction.control);
@@ -385,13 +397,12 @@ async fn carry(
     let incoming = Arc::new(incoming);
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
-    let asked_metered = candidate.dialled.map(|dialled| dialled.asks_metered);
+    let asked_metered = candidate.dialled.map(|dialled| dialled.asked == Pace::Metered);
     let mut follower = Follower::new(context, link, connection, allowance, tenants, asked_metered, features);
     let grace_ms = context.config().bridge_grace_ms;
-    let (path, to_answer) =
-        Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().is_metered());
+    let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().pace());
     let path = Arc::new(path);
-    let lane_writer = if link.edge().is_metered() { LaneWriter::metered(features) } else { LaneWriter::default() };
+    let lane_writer = LaneWriter::new(link.edge().pace(), features);
     let write = async {
         match &queues {
             Some(queues) => match dedicated::pump(context, link, queues, lane_writer).await {},

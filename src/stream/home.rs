@@ -24,6 +24,7 @@ use glocal_core::limits::{
     COMMIT_DELAY_MS_MAX, COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX,
     STREAM_RETRY_MS, UNSYNCED_MS_MAX,
 };
+use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::quota::memory::{Account, Reserved};
@@ -210,11 +211,11 @@ impl Home {
         }
     }
 
-    /// Says if the route to a site of a tenant, or with `None` to its home, begins with a metered edge. It has effect when the copies
+    /// Sets the pace of the first edge on the route to a site of a tenant, or with `None` to its home. It has effect when the copies
     /// ask anew.
-    pub fn set_metered(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_metered: bool) {
+    pub fn set_pace(&mut self, tenant: TenantKey, site: Option<&SiteName>, pace: Pace) {
         if let Some(member) = self.member(tenant) {
-            member.keeper.set_metered(site, is_metered);
+            member.keeper.set_pace(site, pace);
         }
     }
 

@@ -61,6 +61,8 @@ pub const FEATURE_DELTAS: u64 = 8;
 pub const FEATURE_INVENTORY: u64 = 16;
 /// Bit in [`BridgeHello::features`]: the sender takes a head or a section as a patch against the one that it holds.
 pub const FEATURE_PATCHES: u64 = 32;
+/// Bit in [`BridgeHello::features`]: the dialler asks for the timing of a calm edge, or the accepter agrees.
+pub const FEATURE_CALM: u64 = 64;
 
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {

@@ -160,7 +160,7 @@ groups:
         # In ctrl and bulk, 'aged' is the expiry that the publisher has set.
         expr: >-
           sum by (instance, tenant, reason) (
-            rate(glocal_dropped_total{reason!~"late|gone|interest-full|early|repeat|unsaid|no-topic|not-retained|parked|revoked|confined"}[5m])
+            rate(glocal_dropped_total{reason!~"late|gone|interest-full|early|repeat|unsaid|no-topic|not-retained|parked|revoked"}[5m])
             unless glocal_dropped_total{class=~"ctrl|bulk", reason="aged"}
           ) > 1
         for: 10m

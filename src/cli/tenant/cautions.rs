@@ -5,10 +5,9 @@ use std::time::Duration;
 use glocal_client::ConnectOptions;
 use glocal_core::access::bundle::{AgentRule, Section, TenantPart, TenantRefusal};
 use glocal_core::access::identity::Principal;
-use glocal_core::name::{Label, NodeId};
+use glocal_core::name::NodeId;
 use glocal_enroll::Chain;
 use glocal_enroll::api::ClientInfo;
-use glocal_fabric::confinement;
 use glocal_fabric::words::some;
 
 use super::desk::Desk;
@@ -104,36 +103,6 @@ pub(super) async fn warn_of_closing(desk: &Desk, before: &Section, after: &Secti
             "warning",
             &format!("these clients lose all rights, and the copies that they have made stop: {names}"),
         );
-    }
-}
-
-/// Prints the rights of confined sites under new rules, and warns of what a thief would get.
-pub(super) async fn tell_of_confinement(desk: &Desk, before: &Section, after: &Section) {
-    if before.confines_sites() && !after.confines_sites() {
-        complain(
-            "warning",
-            "without confine_sites, a stolen site can act for the whole tenant, unless the plan has that key",
-        );
-    }
-    if !after.confines_sites() || before.rules == after.rules {
-        return;
-    }
-    let reach = desk.reach().await;
-    if reach.is_none() {
-        complain("note", "the regions of sites and administrators were not checked; only the controller knows them");
-    }
-    let (regions, administrators) = reach.map(|reach| (reach.site_regions, reach.administrators)).unwrap_or_default();
-    let regions: Vec<_> = regions.iter().filter_map(|name| Label::parse(name).ok()).collect();
-    let administrators: Vec<_> = administrators.iter().filter_map(|name| NodeId::parse(name).ok()).collect();
-    for line in confinement::rights(after, &regions) {
-        complain("note", &line);
-    }
-    for line in confinement::warnings(after, &regions, &administrators) {
-        complain("warning", &line);
-    }
-    if !before.confines_sites() && !regions.is_empty() {
-        let stopped = "they end the sessions of clients from other regions, and the copies that such clients have made there stop";
-        complain("warning", &format!("the brokers in {} become confined: {stopped}", some(regions.iter())));
     }
 }
 

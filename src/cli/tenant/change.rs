@@ -109,7 +109,7 @@ impl Change<'_> {
                 desk.check_confinement(file.part.clone()).await?;
             }
             cautions::warn_of_closing(desk, &before, &after).await;
-            cautions::tell_of_confinement(desk, &before, &after).await;
+            super::confinement::tell(desk, self.options, &before, &after).await;
         }
         Ok(Rules { desk, file, held, lines })
     }

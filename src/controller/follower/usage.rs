@@ -15,6 +15,8 @@ use glocal_enroll::{Controller, EnrollError, api};
 use glocal_node::context::Context;
 use glocal_node::usage::Shelf;
 
+use super::kept::Kept;
+
 /// Interval at which the broker looks at its files.
 const LOOK: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
 const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::USAGE_RETRY_SECONDS_MAX);
@@ -42,6 +44,7 @@ struct Upload {
 pub(super) async fn keep_sending(context: &Context) {
     let receiver = || context.controller.enrolment.health_to.load(Ordering::Relaxed);
     let mut sent = Sent::default();
+    let mut kept = Kept::new(context);
     let (mut last_receiver, mut pause, mut due) = (0, LOOK, Instant::now());
     loop {
         tokio::time::sleep(super::LOOK).await;
@@ -56,7 +59,7 @@ pub(super) async fn keep_sending(context: &Context) {
         if present == 0 || Instant::now() < due {
             continue;
         }
-        let failure = send(context, &mut sent, is_metered).await.err();
+        let failure = send(context, &mut sent, &mut kept, is_metered).await.err();
         pause = match &failure {
             None => LOOK,
             Some(EnrollError::Refused(_)) => PAUSE_MAX,
@@ -69,11 +72,14 @@ pub(super) async fn keep_sending(context: &Context) {
     }
 }
 
-async fn send(context: &Context, sent: &mut Sent, is_metered: bool) -> Result<(), EnrollError> {
+async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: bool) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     let of_files = |cause| EnrollError::File { path: state_dir.clone(), cause };
     let shelf = Shelf::own(&state_dir);
-    let controller = || Controller::of(&super::credentials(&context.config(), context.trust().roots())?);
+    let mut controller = || {
+        let options = super::credentials(&context.config(), context.trust().roots())?;
+        Controller::of(&options).map(|controller| kept.share(context, controller))
+    };
     let own = shelf.finished(Day::default()).map_err(of_files)?;
     let from = own.first().and_then(|name| name.split('.').next()).unwrap_or("9999-12-31").to_owned();
     let path = format!("{}?from={from}", api::BROKER_USAGE);

@@ -151,10 +151,12 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         let section = issuer.bundle.section(id.as_str());
         let acting = section.map(|section| issuer.directory.protection(issuer.bundle, section).acting);
         let administrators = acting.iter().flatten().map(ToString::to_string).collect();
-        let site_regions: std::collections::BTreeSet<_> =
-            section.iter().flat_map(|section| section.distant_sites()).map(|(_, region)| region).collect();
-        let site_regions = site_regions.into_iter().map(ToString::to_string).collect();
-        let mut reach = Reach { regions, pending: Vec::new(), revoked: Vec::new(), administrators, site_regions };
+        let distant = || section.iter().flat_map(|section| section.distant_sites());
+        let site_regions: std::collections::BTreeSet<_> = distant().map(|(_, region)| region.to_string()).collect();
+        let site_regions = site_regions.into_iter().collect();
+        let sites = distant().map(|(site, _)| site.to_string()).collect();
+        let mut reach =
+            Reach { regions, pending: Vec::new(), revoked: Vec::new(), administrators, site_regions, sites };
         let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
         for node in issuer.plan.nodes.iter().filter(is_site) {
             match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {

@@ -34,7 +34,7 @@ const LOOK: Duration = Duration::from_secs(2);
 /// Answers with a broker's files as soon as they differ from those with the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    let open = Open::new(&call.controller, &node, call.peer.remote, &call.peer.replaced);
+    let open = Open::new(&call.controller, &node, &call.peer);
     call.peer.known.cancel();
     if call.parameter("version").is_some() {
         let context = &call.controller.context;

@@ -1,7 +1,7 @@
 //! One HTTP request to the controller with its authenticated sender, and helpers that build responses.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -17,6 +17,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, StatusCode};
 use rustls_pki_types::CertificateDer;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::Controller;
@@ -26,6 +27,7 @@ use crate::issuer::Refusal;
 pub(super) type Response = hyper::Response<Full<Bytes>>;
 
 /// The other end of a connection.
+#[derive(Debug)]
 pub(super) struct Caller {
     pub(super) remote: SocketAddr,
     /// Presented certificates, **not verified**. The peer has the key of the first one.
@@ -34,6 +36,8 @@ pub(super) struct Caller {
     pub(super) known: CancellationToken,
     /// Cancelled to close the connection of a known peer.
     pub(super) replaced: CancellationToken,
+    /// Notified after each answer that leaves the connection open. The next request has its whole time.
+    pub(super) kept: Notify,
     /// The turn of an administrator. It lasts until the answer is read, so unread answers do not pile up.
     pub(super) turn: OnceLock<Turn>,
 }
@@ -43,6 +47,15 @@ pub(super) struct Call {
     pub(super) controller: Arc<Controller>,
     pub(super) peer: Arc<Caller>,
     pub(super) request: Request<Incoming>,
+}
+
+impl Caller {
+    /// Closes a broker's earlier connection, unless it is this one.
+    pub(super) fn replace(self: &Arc<Self>, older: &Weak<Self>) {
+        if let Some(older) = older.upgrade().filter(|older| !Arc::ptr_eq(older, self)) {
+            older.replaced.cancel();
+        }
+    }
 }
 
 impl Call {

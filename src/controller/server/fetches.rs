@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
 
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 
 use super::Controller;
+use super::call::Caller;
 
 /// Longest gap between two requests of a broker that keeps calling, in milliseconds.
 const GAP_MS: u64 = 2_000;
@@ -28,7 +29,7 @@ pub(super) struct Fetches(Mutex<BTreeMap<NodeId, Fetch>>);
 #[derive(Debug)]
 struct Fetch {
     remote: SocketAddr,
-    replaced: CancellationToken,
+    caller: Weak<Caller>,
     began: Time,
     ended: Option<Time>,
     /// Start of the first of the requests that have followed each other without a gap.
@@ -60,32 +61,34 @@ impl Fetch {
 pub(super) struct Open<'c> {
     controller: &'c Controller,
     node: &'c NodeId,
-    replaced: &'c CancellationToken,
+    caller: &'c Caller,
 }
 
 impl<'c> Open<'c> {
     /// Notes a request, and cancels the broker's earlier one, so unread bundles do not pile up.
-    pub(super) fn new(
-        controller: &'c Controller,
-        node: &'c NodeId,
-        remote: SocketAddr,
-        replaced: &'c CancellationToken,
-    ) -> Self {
+    pub(super) fn new(controller: &'c Controller, node: &'c NodeId, caller: &'c Arc<Caller>) -> Self {
         let now = controller.context.clock.now();
         let mut fetches = controller.fetches.0.lock();
         let calling_since =
             fetches.get(node).filter(|older| older.is_recent(now)).map_or(now, |older| older.calling_since);
         let paid_at = fetches.get(node).map_or(now, |older| older.paid_at);
-        let fetch = Fetch { remote, replaced: replaced.clone(), began: now, ended: None, calling_since, paid_at };
+        let fetch = Fetch {
+            remote: caller.remote,
+            caller: Arc::downgrade(caller),
+            began: now,
+            ended: None,
+            calling_since,
+            paid_at,
+        };
         if let Some(older) = fetches.insert(node.clone(), fetch) {
-            older.replaced.cancel();
+            caller.replace(&older.caller);
         }
-        Self { controller, node, replaced }
+        Self { controller, node, caller }
     }
 
     /// Waits until a newer request of the broker arrives, and returns the text for this one.
     pub(super) async fn replaced(&self) -> String {
-        self.replaced.cancelled().await;
+        self.caller.replaced.cancelled().await;
         let newer = self.controller.fetches.0.lock().get(self.node).map(|newer| newer.remote.ip().to_string());
         format!("another broker with this name has called the controller from {}", newer.unwrap_or_default())
     }
@@ -94,7 +97,7 @@ impl<'c> Open<'c> {
 impl Drop for Open<'_> {
     fn drop(&mut self) {
         if let Some(fetch) = self.controller.fetches.0.lock().get_mut(self.node)
-            && !self.replaced.is_cancelled()
+            && !self.caller.replaced.is_cancelled()
         {
             fetch.ended = Some(self.controller.context.clock.now());
         }

@@ -98,6 +98,9 @@ async fn admit(call: &Call) -> Result<(NodeId, Day, Turn), Refusal> {
     // The turn comes before the body, so the controller holds one body of each broker.
     let turn = call.controller.queues.turn(Queue::Usage(broker.clone())).await?;
     call.peer.known.cancel();
+    if let Some(older) = call.controller.usage_callers.lock().insert(broker.clone(), Arc::downgrade(&call.peer)) {
+        call.peer.replace(&older);
+    }
     tokio::time::sleep(PAUSE).await;
     Ok((broker, from, turn))
 }

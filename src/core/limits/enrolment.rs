@@ -22,6 +22,10 @@ pub const ENROLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Longest time for which the controller holds back its answer to a broker that has the newest bundle, in seconds. Proxies close
 /// silent connections after a minute.
 pub const FETCH_WAIT_SECONDS: u64 = 50;
+/// Longest pause after which a broker sends its next call on the connection of the last one, in seconds.
+pub const KEPT_CALL_IDLE_SECONDS_MAX: u64 = 45;
+/// Age from which a broker does not use that connection again, in seconds. A new one checks the controller's name and certificate anew.
+pub const KEPT_CALL_AGE_SECONDS_MAX: u64 = 1_200;
 /// Longest time after its start in which a controller waits for a neighbour's bundle, in seconds. Its own may be from a backup.
 pub const CONTROLLER_SETTLE_SECONDS: u64 = 60;
 /// Time before the end of a region CA or a bundle key from which the controller warns, in seconds. Every certificate can then

@@ -6,7 +6,7 @@
 //! sends only those that the peer is known to accept.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 
@@ -16,6 +16,18 @@ use crate::keys::TenantKey;
 use crate::limits::NARROWING_MS_MAX;
 use crate::name::{Class, Label, NodeId};
 use crate::time::Time;
+
+/// Timing of a bridge: how much traffic it spends on finding faults early.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pace {
+    /// Routes leave a lost bridge after a second.
+    #[default]
+    Fast,
+    /// The only edge of a site. Messages leave as soon as on a fast one, but idle exchanges are rarer.
+    Calm,
+    /// The link is paid by the byte.
+    Metered,
+}
 
 /// Set of tenants of this node. It does not distinguish the two keys of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -99,7 +111,8 @@ pub struct Edge {
     metric: AtomicU32,
     /// True if each tenant has a connection of its own.
     dedicated: AtomicBool,
-    metered: AtomicBool,
+    /// A [`Pace`].
+    pace: AtomicU8,
     effective: ArcSwap<TenantSet>,
     accepted: ArcSwap<TenantSet>,
     /// Number of changes of the two sets.
@@ -125,7 +138,7 @@ impl Edge {
             peer,
             metric: AtomicU32::new(0),
             dedicated: AtomicBool::new(false),
-            metered: AtomicBool::new(false),
+            pace: AtomicU8::new(Pace::Fast as u8),
             effective: ArcSwap::from_pointee(TenantSet::default()),
             accepted: ArcSwap::from_pointee(TenantSet::default()),
             version: AtomicU64::new(0),
@@ -174,14 +187,20 @@ impl Edge {
         self.dedicated.store(dedicated, Ordering::Release);
     }
 
-    /// Returns true if both ends of the present or last bridge have agreed on the timing of a metered edge.
-    pub fn is_metered(&self) -> bool {
-        self.metered.load(Ordering::Acquire)
+    /// Returns the timing on which both ends of the present or last bridge have agreed.
+    pub fn pace(&self) -> Pace {
+        let stored = self.pace.load(Ordering::Acquire);
+        [Pace::Calm, Pace::Metered].into_iter().find(|pace| *pace as u8 == stored).unwrap_or_default()
     }
 
-    /// Sets the result of [`Self::is_metered`]. This happens before a new bridge is up at either end.
-    pub fn set_metered(&self, metered: bool) {
-        self.metered.store(metered, Ordering::Release);
+    /// Returns true if that is the timing of a metered edge.
+    pub fn is_metered(&self) -> bool {
+        self.pace() == Pace::Metered
+    }
+
+    /// Sets the result of [`Self::pace`]. This happens before a new bridge is up at either end.
+    pub fn set_pace(&self, pace: Pace) {
+        self.pace.store(pace as u8, Ordering::Release);
     }
 
     /// Returns the largest payload that both ends accept, in bytes.

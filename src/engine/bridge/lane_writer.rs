@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use glocal_core::hash::fnv1a;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::queue::sched::Slice;
@@ -72,10 +73,11 @@ pub struct LaneWriter {
 const JOINED_BYTES: usize = 64 * 1024;
 
 impl LaneWriter {
-    /// Creates the writer of a metered edge. `features` are those in the peer's hello.
+    /// Creates the writer of a bridge. `features` are those in the peer's hello.
     #[must_use]
-    pub fn metered(features: u64) -> Self {
-        Self { linger: Some(Linger::default()), writes_deltas: features & FEATURE_DELTAS != 0, ..Self::default() }
+    pub fn new(pace: Pace, features: u64) -> Self {
+        let writes_deltas = pace != Pace::Fast && features & FEATURE_DELTAS != 0;
+        Self { linger: (pace == Pace::Metered).then(Linger::default), writes_deltas, ..Self::default() }
     }
 
     /// Like [`Self::fill`], but reports when a shaped or metered edge may send again. Returns `None` if nothing is queued. After

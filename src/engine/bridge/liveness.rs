@@ -5,13 +5,15 @@
 //! probe in it has no answer for max(2 s, 10 × RTT, 100 µs × tenants), while other frames arrive. The operator can add a
 //! *grace* to all times.
 //!
-//! On a metered edge, keep-alives are rare. So silence counts only while a frame of this end awaits its acknowledgement, and only
-//! streams with new data get a probe.
+//! On a calm or metered edge, keep-alives are rarer. So silence counts only while a frame of this end awaits its acknowledgement, and only
+//! streams with new data get a probe. On a calm edge, the time until death still counts from the peer's last frame.
 
 use glocal_core::limits::{
-    BRIDGE_STREAMS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS, LIVENESS_GAP_MS_MAX, METERED_IDLE_MS_MAX,
-    METERED_PROBE_MS, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
+    BRIDGE_STREAMS, CALM_PATH_DEAD_MS_MIN, CALM_PROBE_MS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS,
+    LIVENESS_GAP_MS_MAX, METERED_IDLE_MS_MAX, METERED_PROBE_MS, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS,
+    PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
 };
+use glocal_core::mesh::edge::Pace;
 use glocal_core::time::Time;
 
 /// State of a peer, by the time since its last frame.
@@ -32,11 +34,14 @@ pub enum Pulse {
 #[derive(Clone, Copy, Debug)]
 pub struct Liveness {
     received: u64,
+    /// Time since the peer's last frame.
+    unheard_micros: u64,
+    /// Part of that time in which a frame of the peer was due.
     silent_micros: u64,
     checked: Time,
     grace_micros: u64,
-    /// `Some` on a metered edge.
-    sent: Option<Sent>,
+    pace: Pace,
+    sent: Sent,
 }
 
 /// Frames of this end that the peer must acknowledge.
@@ -51,7 +56,8 @@ impl Liveness {
     /// Creates the state of a peer that has sent `received` frames until `now`.
     #[must_use]
     pub const fn new(received: u64, now: Time) -> Self {
-        Self { received, silent_micros: 0, checked: now, grace_micros: 0, sent: None }
+        let sent = Sent { frames: 0, is_unanswered: false };
+        Self { received, unheard_micros: 0, silent_micros: 0, checked: now, grace_micros: 0, pace: Pace::Fast, sent }
     }
 
     /// Gives the peer more time.
@@ -60,18 +66,16 @@ impl Liveness {
         Self { grace_micros: grace_ms * 1000, ..self }
     }
 
-    /// Counts silence only after a frame that the peer must acknowledge. This end has sent `frames` of them so far.
+    /// Sets the timing. This end has so far sent `frames` that the peer must acknowledge.
     #[must_use]
-    pub const fn metered(self, frames: u64) -> Self {
-        Self { sent: Some(Sent { frames, is_unanswered: false }), ..self }
+    pub const fn with_pace(self, pace: Pace, frames: u64) -> Self {
+        Self { pace, sent: Sent { frames, is_unanswered: false }, ..self }
     }
 
-    /// Notes the total number of frames that the peer must acknowledge. Must precede each [`Self::check`] on a metered edge.
+    /// Notes the total number of frames that the peer must acknowledge. Must precede each [`Self::check`] unless the pace is fast.
     pub const fn note_sent(&mut self, frames: u64) {
-        if let Some(sent) = &mut self.sent {
-            sent.is_unanswered |= frames != sent.frames;
-            sent.frames = frames;
-        }
+        self.sent.is_unanswered |= frames != self.sent.frames;
+        self.sent.frames = frames;
     }
 
     /// Returns the time since the last call of [`Self::check`].
@@ -94,20 +98,20 @@ impl Liveness {
         let passed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
         let is_heard = received != self.received;
-        if let Some(sent) = self.sent.as_mut().filter(|_| is_heard) {
-            sent.is_unanswered = false;
-        }
-        let is_awaited = !is_heard && self.sent.is_none_or(|sent| sent.is_unanswered);
+        self.sent.is_unanswered &= !is_heard;
+        let is_awaited = !is_heard && (self.pace == Pace::Fast || self.sent.is_unanswered);
+        self.unheard_micros = if is_heard { 0 } else { self.unheard_micros + passed };
         self.silent_micros = if is_awaited { self.silent_micros + passed } else { 0 };
         self.received = received;
-        let silent_micros = self.silent_micros.saturating_sub(self.grace_micros);
-        let exceeds =
-            |millis: u64, round_trips| silent_micros >= rtt_micros.saturating_mul(round_trips).max(millis * 1000);
+        let dying_micros = if self.pace == Pace::Metered { self.silent_micros } else { self.unheard_micros };
+        let exceeds = |micros: u64, millis: u64, round_trips| {
+            micros.saturating_sub(self.grace_micros) >= rtt_micros.saturating_mul(round_trips).max(millis * 1000)
+        };
         // No bridge survives such a round trip, so a pause of the machine is in the measurement. All time-outs would grow with it.
         let is_rtt_spoilt = rtt_micros > METERED_IDLE_MS_MAX * 1000;
-        if is_rtt_spoilt || exceeds(DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
+        if is_rtt_spoilt || exceeds(dying_micros, DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
             Pulse::Dead
-        } else if exceeds(SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
+        } else if exceeds(self.silent_micros, SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
             Pulse::Silent
         } else {
             Pulse::Heard
@@ -129,7 +133,7 @@ pub struct PathProbes {
     base: Totals,
     /// Least time that a probe may be unanswered.
     timeout_micros: u64,
-    is_metered: bool,
+    pace: Pace,
 }
 
 /// Byte counts of a bridge at one moment. Both only grow, so a later moment compares greater.
@@ -171,7 +175,7 @@ impl PathProbes {
             written: 0,
             base: Totals { written: 0, transmitted },
             timeout_micros,
-            is_metered: false,
+            pace: Pace::Fast,
         }
     }
 
@@ -182,10 +186,13 @@ impl PathProbes {
         self
     }
 
-    /// Makes probes rare, and ends them while a stream is idle.
+    /// Sets the timing. Unless it is fast, probes are rare, have more time, and end while a stream is idle.
     #[must_use]
-    pub const fn metered(mut self) -> Self {
-        self.is_metered = true;
+    pub fn with_pace(mut self, pace: Pace) -> Self {
+        self.pace = pace;
+        if pace != Pace::Fast {
+            self.timeout_micros += (CALM_PATH_DEAD_MS_MIN - PATH_DEAD_MS_MIN) * 1000;
+        }
         self
     }
 
@@ -237,8 +244,12 @@ impl PathProbes {
         let of = |stream: &&mut PathProbe| stream.asked.is_some_and(|asked| asked.id == id);
         let Some(stream) = self.streams.iter_mut().find(of) else { return };
         if let Some(asked) = stream.asked.take() {
-            stream.due = now.plus_millis(if self.is_metered { METERED_PROBE_MS } else { PATH_PROBE_MS });
-            stream.used &= !self.is_metered;
+            stream.due = now.plus_millis(match self.pace {
+                Pace::Fast => PATH_PROBE_MS,
+                Pace::Calm => CALM_PROBE_MS,
+                Pace::Metered => METERED_PROBE_MS,
+            });
+            stream.used &= self.pace == Pace::Fast;
             self.base = self.base.max(asked.before);
         }
     }
@@ -350,7 +361,7 @@ mod tests {
 
     #[test]
     fn on_a_metered_edge_only_an_unanswered_frame_begins_a_silence() {
-        let mut liveness = Liveness::new(7, Time(0)).metered(3);
+        let mut liveness = Liveness::new(7, Time(0)).with_pace(Pace::Metered, 3);
         let mut idle = |sent, received, from: u64| {
             (from..from + 20_000).step_by(100).all(|ms| {
                 liveness.note_sent(sent);
@@ -364,9 +375,29 @@ mod tests {
     }
 
     #[test]
+    fn a_calm_edge_is_silent_a_second_after_its_keep_alive_and_dead_five_after_the_last_frame() {
+        let mut liveness = Liveness::new(7, Time(0)).with_pace(Pace::Calm, 3);
+        for ms in (100..=1_200).step_by(100) {
+            liveness.note_sent(3);
+            assert_eq!(liveness.check(7, 0, Time::from_millis(ms)), Pulse::Heard);
+        }
+        liveness.note_sent(4);
+        assert_eq!(silent_and_dead_after(liveness, 0), [1_000, 5_000 - 1_200]);
+    }
+
+    #[test]
+    fn on_a_calm_edge_a_busy_peer_has_half_a_minute_for_a_probe() {
+        let ms = Time::from_millis;
+        let mut path = PathProbes::new(0, 1).with_pace(Pace::Calm);
+        path.wrote(0, 100);
+        assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
+        assert_eq!([0, 29_999, 30_000].map(|at| path.is_stuck(300, 0, ms(at))), [false, false, true]);
+    }
+
+    #[test]
     fn on_a_metered_edge_only_new_data_gets_a_probe() {
         let ms = Time::from_millis;
-        let mut path = PathProbes::new(0, 1).metered();
+        let mut path = PathProbes::new(0, 1).with_pace(Pace::Metered);
         path.wrote(0, 100);
         assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
         path.on_answer(1, ms(0));

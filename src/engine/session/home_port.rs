@@ -22,6 +22,7 @@ use glocal_core::limits::{
     GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
     HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, WORK_KEPT, WORK_PUBLISH,
 };
+use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName, SiteName};
 use glocal_core::policy::Read;
@@ -96,8 +97,8 @@ pub enum Report {
     Lost(BrokerIndex),
     /// A store that was asked is out of reach (false), or must be asked again (true). `None` is the home.
     Reachable(Option<SiteName>, bool),
-    /// The way to such a store begins with a metered edge, or does not. [`Self::Reachable`] follows.
-    Metered(Option<SiteName>, bool),
+    /// The way to such a store begins with an edge of this pace. [`Self::Reachable`] follows.
+    Paced(Option<SiteName>, Pace),
 }
 
 /// Session of the home in one tenant, with the role INTERNAL.

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use glocal_core::limits::{DIAL_MS_MAX, METERED_UDP_TRIAL_MS, REDIAL_MS_MAX};
-use glocal_core::mesh::edge::EdgeKey;
+use glocal_core::mesh::edge::{EdgeKey, Pace};
 use glocal_core::time::Time;
 use glocal_engine::bridge::redial::Redial;
 
@@ -21,7 +21,7 @@ use crate::config::EdgeConfig;
 use crate::context::Context;
 use crate::edges::status::{EdgeStatus, Failure};
 use crate::os::random::rand_u64;
-use crate::trust::tls::metered::{self, Way};
+use crate::trust::tls::pace::{self, Way};
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.
 pub(crate) fn start_diallers(context: &Context) {
@@ -76,7 +76,11 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
             if let Some(failure) = failure {
                 redial.ended(failure == Failure::DuplicateNode, lived_ms);
             }
-            if dial.is_metered { redial.metered_pause_ms(lived_ms, rand_u64()) } else { redial.pause_ms(rand_u64()) }
+            if dial.pace == Pace::Metered {
+                redial.metered_pause_ms(lived_ms, rand_u64())
+            } else {
+                redial.pause_ms(rand_u64())
+            }
         };
         let pause = Duration::from_millis(pause_ms);
         tokio::select! {
@@ -193,12 +197,10 @@ pub(super) async fn connect_udp(
     mut config: quinn::ClientConfig,
     remote: SocketAddr,
     name: &str,
-    is_metered: bool,
+    pace: Pace,
     advice: &str,
 ) -> Result<quinn::Connection, Ended> {
-    if is_metered {
-        metered::ask(&mut config, Way::Udp).map_err(|error| Ended::new(Failure::Unreachable, error))?;
-    }
+    pace::ask(&mut config, Way::Udp, pace).map_err(|error| Ended::new(Failure::Unreachable, error))?;
     connect(endpoint, config, remote, name).await.unwrap_or_else(|| {
         let text = format!(
             "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass{advice}",

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{LIVENESS_CHECK_MS, PATH_ANSWERS_MAX, SILENCE_LOG_MS};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::bridge::liveness::{Liveness, PathProbes, Pulse};
@@ -63,7 +64,7 @@ pub(super) struct Path {
     is_unread: AtomicBool,
     /// `bridge_grace_ms`.
     grace_ms: u64,
-    is_metered: bool,
+    pace: Pace,
 }
 
 impl Path {
@@ -73,12 +74,11 @@ impl Path {
         features: u64,
         tenants: usize,
         grace_ms: u64,
-        is_metered: bool,
+        pace: Pace,
     ) -> (Self, mpsc::Receiver<u64>) {
         let (answers, to_answer) = mpsc::channel(PATH_ANSWERS_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
-        let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms);
-        let probes = if is_metered { probes.metered() } else { probes };
+        let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms).with_pace(pace);
         let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(probes));
         let is_silent = watch::Sender::new(false);
         let path = Self {
@@ -89,7 +89,7 @@ impl Path {
             has_advanced: AtomicBool::new(false),
             is_unread: AtomicBool::new(false),
             grace_ms,
-            is_metered,
+            pace,
         };
         (path, to_answer)
     }
@@ -101,10 +101,9 @@ impl Path {
         let mut sent = 0;
         let mut arrived = 0;
         let first = self.connection.stats();
-        let mut liveness = Liveness::new(received(&first.frame_rx), clock.now()).with_grace(self.grace_ms);
-        if self.is_metered {
-            liveness = liveness.metered(awaiting_acks(&first.frame_tx));
-        }
+        let mut liveness = Liveness::new(received(&first.frame_rx), clock.now())
+            .with_grace(self.grace_ms)
+            .with_pace(self.pace, awaiting_acks(&first.frame_tx));
         let mut checks = tokio::time::interval(Duration::from_millis(LIVENESS_CHECK_MS));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -224,7 +224,7 @@ impl Task {
                 Report::Undelivered(to, reply) => self.home.undelivered(tenant, &to, &reply),
                 Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin, is_congested),
                 Report::Lost(origin) => self.home.lose_origin(tenant, origin),
-                Report::Metered(site, is_metered) => self.home.set_metered(tenant, site.as_ref(), is_metered),
+                Report::Paced(site, pace) => self.home.set_pace(tenant, site.as_ref(), pace),
                 Report::Reachable(site, is_reachable) => self.home.set_reachable(tenant, site.as_ref(), is_reachable),
             }
         }

@@ -8,7 +8,7 @@
 //! Clients over QUIC and diallers of bridges may change their address, as behind a NAT that has lost its mapping. Only a new packet
 //! under the connection's keys moves it, and QUIC validates the new path before it sends much there (RFC 9000, section 9).
 
-pub(crate) mod metered;
+pub(crate) mod pace;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,7 +183,7 @@ pub(crate) fn migrating(
     incoming: &quinn::Incoming,
 ) -> Result<Arc<quinn::ServerConfig>, TlsError> {
     let mut transport = bridge_transport()?;
-    metered::answer(&mut transport, incoming)?;
+    pace::answer(&mut transport, incoming)?;
     transport.congestion_controller_factory(Arc::new(PathControllers::default()));
     let mut config = shared.clone();
     config.transport_config(Arc::new(transport)).migration(true);

@@ -98,6 +98,9 @@ impl Request {
     /// Bit in the number of a run for a stream of the home that exists at every site.
     pub const OF_MARKED: u64 = 1 << 57;
 
+    /// Bit in the number of a run over a calm edge. While idle, its copy pauses between two requests.
+    pub const CALM: u64 = 1 << 56;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

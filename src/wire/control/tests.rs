@@ -159,6 +159,7 @@ fn out_of_range() -> Vec<(&'static str, Control)> {
         LinkDown.edge = long(64);
         LinkDown.by = 2;
         LinkDigest.buckets = vec![0; 63];
+        LinkInventory.hashes = vec![0; glocal_core::limits::LINK_INVENTORY_MAX + 1];
         LinkObserver.node = long(128);
         LinkHome.node = long(128);
         LinkSilence.edge = long(64);

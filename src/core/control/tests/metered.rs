@@ -6,7 +6,7 @@ use crate::limits::{METERED_LEASE_MS, METERED_REST_MS, PRESENCE_COMPARE_MS};
 /// Returns the global broker and region-a on a metered edge, with a subscriber at the former.
 fn world() -> World {
     let mut world = World::new();
-    world.edges.iter().flatten().for_each(|edge| edge.set_metered(true));
+    world.edges.iter().flatten().for_each(|edge| edge.set_pace(crate::mesh::edge::Pace::Metered));
     world.up(0);
     world.subscriber(0, "tenantA", "x");
     pass_seconds(&mut world, 30);
@@ -52,7 +52,12 @@ fn a_lost_record_is_repaired_without_a_rest() {
 /// Returns two brokers that are no neighbours, with a subscriber at the second. Only the edge of the first is metered.
 fn far_world() -> World {
     let mut world = World::with_metered_edges(&EDGES, &[EDGES[0].0]);
-    world.edges.iter().flatten().filter(|edge| edge.key() == EdgeKey(0)).for_each(|edge| edge.set_metered(true));
+    world
+        .edges
+        .iter()
+        .flatten()
+        .filter(|edge| edge.key() == EdgeKey(0))
+        .for_each(|edge| edge.set_pace(crate::mesh::edge::Pace::Metered));
     (0..EDGES.len()).for_each(|edge| world.up(edge));
     let _ = world.nodes[0].close_session(7);
     world.subscriber(2, "tenantA", "x");

@@ -7,6 +7,7 @@
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
 use glocal_core::home_broker::HomeBroker;
+use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName, SiteName};
 use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX, copy_subject};
@@ -40,8 +41,10 @@ pub(super) struct Reach {
     incarnation: u64,
     term: u64,
     own_incarnation: u64,
-    /// Number of the first bridge on the way, if it is metered. An idle copy would otherwise miss a short cut, which ends its run.
-    metered_bridge: Option<u64>,
+    /// Pace of the first bridge on the way.
+    pace: Pace,
+    /// Its number, unless it is fast. A copy that rests would otherwise miss a short cut, which ends its run.
+    bridge: Option<u64>,
 }
 
 impl Port {
@@ -50,7 +53,7 @@ impl Port {
         let site = request.site.cloned();
         let reach = self.find_store(shared, request.site);
         // A copy takes a store for reachable until it is told otherwise.
-        let is_usual = reach.is_some_and(|reach| reach.metered_bridge.is_none());
+        let is_usual = reach.is_some_and(|reach| reach.pace == Pace::Fast);
         if reach.is_none() || self.stores.get(&site).map_or(!is_usual, |known| *known != reach) {
             self.report_reach(request.site, reach);
         }
@@ -80,7 +83,7 @@ impl Port {
 
     fn report_reach(&mut self, site: Option<&SiteName>, reach: Option<Reach>) {
         if let Some(reach) = reach {
-            self.reports.push(Report::Metered(site.cloned(), reach.metered_bridge.is_some()));
+            self.reports.push(Report::Paced(site.cloned(), reach.pace));
         }
         self.reports.push(Report::Reachable(site.cloned(), reach.is_some()));
     }
@@ -104,14 +107,22 @@ impl Port {
         // This broker serves the tenant, even if the mesh does not know its term yet.
         if home.contains(&shared.node) {
             let incarnation = own_incarnation;
-            return Some(Reach { broker: shared.own, incarnation, term: 0, own_incarnation, metered_bridge: None });
+            return Some(Reach {
+                broker: shared.own,
+                incarnation,
+                term: 0,
+                own_incarnation,
+                pace: Pace::Fast,
+                bridge: None,
+            });
         }
         let table = self.tenant.table();
         let routes = table.routes();
         let HomeBroker { broker, term } = HomeBroker::find(home, &shared.brokers(), routes)?;
         let edge = &routes.hop(broker)?.edge;
-        let metered_bridge = edge.is_metered().then(|| edge.bridge());
-        Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation, metered_bridge })
+        let pace = edge.pace();
+        let bridge = (pace != Pace::Fast).then(|| edge.bridge());
+        Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation, pace, bridge })
     }
 
     /// Collects the copy of a request. Returns a reason if the request is lost instead.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use glocal_core::access::identity::Role;
 use glocal_core::delivery::reliable::outgoing::Step as Back;
 use glocal_core::limits::{PACKET_BYTES_DEFAULT, PACKET_OVERHEAD_BYTES};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::name::{Destination, RawName};
 use glocal_core::queue::sched::ClassConfig;
 use glocal_core::quota::rate::TokenBucket;
@@ -77,7 +78,8 @@ impl Bridge {
     }
 
     fn connect(&mut self) {
-        self.writer = if self.is_metered { LaneWriter::metered(FEATURE_DELTAS) } else { LaneWriter::default() };
+        self.writer =
+            if self.is_metered { LaneWriter::new(Pace::Metered, FEATURE_DELTAS) } else { LaneWriter::default() };
         let incoming = self.to.incoming(0);
         self.readers =
             (0..glocal_core::limits::BRIDGE_STREAMS).map(|_| LaneReader::new(Arc::clone(&incoming))).collect();

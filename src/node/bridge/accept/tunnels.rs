@@ -89,7 +89,7 @@ impl TunnelServer {
         let tunnel = Tunnel::start(stream, ends, Some(inner.clone()), &context.tasks, counted)?;
         let incoming = tunnel.endpoint().accept().await.ok_or("the tunnel has ended")?;
         let mut transport = tls::tunnel_transport()?;
-        tls::metered::answer(&mut transport, &incoming)?;
+        tls::pace::answer(&mut transport, &incoming)?;
         inner.transport_config(Arc::new(transport));
         let connection = incoming.accept_with(Arc::new(inner))?.await?;
         tunnel.established(&connection);

@@ -123,12 +123,12 @@ async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<(quinn::Connectio
     let client = client.map_err(|error| refused(&error))?;
     let name = codes::server_name(point, link, id.as_str())
         .ok_or_else(|| Ended::new(Failure::Handshake, "the bridge exports no key"))?;
-    let is_metered = link.edge().is_metered();
+    let pace = link.edge().pace();
     if let Some(address) = &point.tunnel {
-        return tunnel::connect(context, link.edge().peer(), address, client, &name, is_metered).await;
+        return tunnel::connect(context, link.edge().peer(), address, client, &name, pace).await;
     }
     let own = context.bridges.endpoint.local_addr().map_err(|error| refused(&error))?;
     let from = endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
         .map_err(|error| refused(&error))?;
-    Ok((connect_udp(&from, client, point.connection.remote_address(), &name, is_metered, "").await?, Carrier::UDP))
+    Ok((connect_udp(&from, client, point.connection.remote_address(), &name, pace, "").await?, Carrier::UDP))
 }

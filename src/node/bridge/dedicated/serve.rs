@@ -89,7 +89,7 @@ pub(super) async fn serve(
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
     // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not read it.
-    let (path, _) = Path::new(connection, 0, 1, context.config().bridge_grace_ms, link.edge().is_metered());
+    let (path, _) = Path::new(connection, 0, 1, context.config().bridge_grace_ms, link.edge().pace());
     let path = Arc::new(path);
     let mut readers = JoinSet::new();
     let ended = match control.writer.send(&TenantAttached { number }.into()).await {

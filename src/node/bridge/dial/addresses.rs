@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::name::HostPort;
 
 use super::super::carrier::Carrier;
@@ -44,13 +45,22 @@ pub(super) struct Dial<'d> {
     pub(super) context: &'d Context,
     pub(super) status: &'d EdgeStatus,
     pub(super) configured: &'d EdgeConfig,
-    pub(super) is_metered: bool,
+    pub(super) pace: Pace,
 }
 
 impl<'d> Dial<'d> {
     pub(super) fn new(context: &'d Context, status: &'d EdgeStatus, configured: &'d EdgeConfig) -> Self {
-        let is_metered = context.trust().bundle().is_metered(status.edge().name());
-        Self { context, status, configured, is_metered }
+        let trust = context.trust();
+        let mut stores = trust.bundle().sections().filter_map(|section| section.store_at(&context.shared.node));
+        let is_site = stores.any(|store| store.site.is_some());
+        let pace = if trust.bundle().is_metered(status.edge().name()) {
+            Pace::Metered
+        } else if is_site && context.config().edges.len() == 1 {
+            Pace::Calm
+        } else {
+            Pace::Fast
+        };
+        Self { context, status, configured, pace }
     }
 
     /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have failed.
@@ -106,7 +116,7 @@ impl<'d> Dial<'d> {
             return Err(Ended::new(Failure::Unreachable, why));
         }
         let advice = if self.configured.tunnels.is_empty() { NO_TUNNEL_ADDRESS } else { "" };
-        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, self.is_metered, advice).await?;
+        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, self.pace, advice).await?;
         self.candidate(connection, Carrier::UDP)
     }
 
@@ -118,7 +128,7 @@ impl<'d> Dial<'d> {
     async fn tunnel(&self, address: &HostPort) -> Result<Candidate, Failed> {
         let config = self.begin()?;
         let peer = &self.configured.peer;
-        let connected = tunnel::connect(self.context, peer, address, config, BRIDGE_SERVER_NAME, self.is_metered).await;
+        let connected = tunnel::connect(self.context, peer, address, config, BRIDGE_SERVER_NAME, self.pace).await;
         let named = |ended: Ended| Ended::new(ended.failure, format!("tcp://{address}: {}", ended.detail));
         let (connection, carrier) = connected.map_err(named)?;
         Ok(self.candidate(connection, carrier)?)
@@ -136,7 +146,7 @@ impl<'d> Dial<'d> {
         let identified = self.context.trust().identify_node(chain.certificates(), Usage::Server, unix_now());
         let principal = identified.map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
         let number = DIALS.fetch_add(1, Ordering::Relaxed);
-        let dialled = Some(Dialled { edge: self.status.edge().key(), number, asks_metered: self.is_metered });
+        let dialled = Some(Dialled { edge: self.status.edge().key(), number, asked: self.pace });
         Ok(Candidate { connection, carrier, principal: Arc::new(principal), chain, dialled })
     }
 }

@@ -201,7 +201,7 @@ impl Keeper {
         for consumer in self.catalog.consumers.values_mut() {
             // A copy asks again when it has a new route, or after a silence.
             if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
-                if run.is_metered() {
+                if run.may_rest() {
                     // That silence would be long.
                     self.output.answers.extend(run.interruption(self.quota.payload_bytes));
                 }

@@ -19,6 +19,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{CALM_COPY_IDLE_MS, CALM_COPY_REST_MS};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::site::ALL_SITES;
 use glocal_core::time::Time;
 
@@ -104,11 +106,26 @@ pub(in crate::keeper) struct Run {
     pub(in crate::keeper) began_full: bool,
     /// True if a batch has followed the position.
     pub(in crate::keeper) has_followed: bool,
+    /// Time of the first of the batches in a row that had no news.
+    pub(in crate::keeper) idle_since: Option<Time>,
+    /// True while the copy holds back its next request until `repeats_at`, and so awaits no answer.
+    pub(in crate::keeper) is_resting: bool,
 }
 
 impl Run {
     pub(in crate::keeper) const fn is_metered(&self) -> bool {
         self.number & Request::METERED != 0
+    }
+
+    /// Notes a stored batch. Returns true if the next request can wait, because the edge is calm and the origin has long been idle.
+    fn rests_after(&mut self, has_news: bool, now: Time) -> bool {
+        self.idle_since = if has_news { None } else { self.idle_since.or(Some(now)) };
+        let is_long_idle = self.idle_since.is_some_and(|since| now >= since.plus_millis(CALM_COPY_IDLE_MS));
+        self.is_resting = is_long_idle && self.number & Request::CALM != 0;
+        if self.is_resting {
+            self.repeats_at = now.plus_millis(CALM_COPY_REST_MS);
+        }
+        self.is_resting
     }
 
     pub(in crate::keeper) const fn is_of_marked(&self) -> bool {
@@ -227,8 +244,8 @@ pub(in crate::keeper) struct Sources {
     pub(in crate::keeper) busy: BTreeSet<SourceId>,
     /// Names of the stores to which no route leads.
     pub(in crate::keeper) unreachable: BTreeSet<String>,
-    /// Names of the stores whose routes begin with a metered edge.
-    pub(in crate::keeper) metered: BTreeSet<String>,
+    /// Pace of the first edge on the route to each store, unless it is fast.
+    pub(in crate::keeper) paces: BTreeMap<String, Pace>,
     /// Number of the latest run of any copy.
     pub(in crate::keeper) last_run: u64,
     pub(in crate::keeper) purges: purges::Purges,
@@ -272,8 +289,8 @@ impl Sources {
 
     /// Returns what outlives the state of a keeper: the routes, the numbers that were used, and the clients that wait.
     pub(in crate::keeper) fn after_reset(self) -> Self {
-        let Self { unreachable, metered, last_run, purges, .. } = self;
-        Self { unreachable, metered, last_run, purges, ..Self::default() }
+        let Self { unreachable, paces, last_run, purges, .. } = self;
+        Self { unreachable, paces, last_run, purges, ..Self::default() }
     }
 
     /// Recounts the memory of the answers. With `is_at_rest`, the tenant's figures must have the latest changes of the copies.

@@ -1,22 +1,31 @@
-//! Copies and peer sessions over a metered edge.
+//! Copies and peer sessions over a metered or calm edge.
 
 use glocal_core::limits::{METERED_LEASE_MS, METERED_LINGER_MS, METERED_LINGER_SLACK_MS, METERED_REST_MS};
+use glocal_core::mesh::edge::Pace;
 
 use super::devices::Devices;
 use super::stores::{HOME, MILL, PLANT, Stores, origin, site};
 use super::*;
 
 fn meter(stores: &mut Stores) {
+    set_pace(stores, Pace::Metered);
+}
+
+fn set_pace(stores: &mut Stores, pace: Pace) {
     for (at, other) in [(HOME, PLANT), (PLANT, HOME), (HOME, MILL), (MILL, HOME)] {
-        stores.homes[at].keeper.set_metered(site(other).as_ref(), true);
+        stores.homes[at].keeper.set_pace(site(other).as_ref(), pace);
         stores.homes[at].keeper.set_reachable(site(other).as_ref(), true);
     }
 }
 
 /// Returns stores with the source `R` at the home and the mirror `P` at the plant, which have been idle for a minute.
 fn stores() -> Stores {
+    stores_at(Pace::Metered)
+}
+
+fn stores_at(pace: Pace) -> Stores {
     let mut stores = Stores::new(false);
-    meter(&mut stores);
+    set_pace(&mut stores, pace);
     stores.create(PLANT, "R", json!({ "subjects": ["r.>"] }));
     stores.create(HOME, "R", json!({ "sources": [origin("R", "plant")] }));
     stores.create(HOME, "P", json!({ "subjects": ["p.>"] }));
@@ -177,4 +186,43 @@ fn a_peer_whose_confirmation_was_lost_repeats_it_and_rests_again() {
     let carried = devices.stores.carried;
     devices.pass(METERED_REST_MS / 2);
     assert_eq!(devices.stores.carried, carried);
+}
+
+#[test]
+fn idle_copies_on_a_calm_edge_ask_rarely_and_get_each_message_at_once() {
+    let carried_in_ten_minutes = |pace| {
+        let mut stores = stores_at(pace);
+        let carried = stores.carried;
+        for _ in 0..600 {
+            stores.pass(1_000);
+            assert_eq!([stores.shown(HOME, "R", "state"), stores.shown(PLANT, "P", "state")], ["current"; 2]);
+        }
+        stores.carried - carried
+    };
+    assert!(4 * carried_in_ten_minutes(Pace::Calm) < carried_in_ten_minutes(Pace::Fast));
+
+    for idle_ms in (0..30_000).step_by(7_000) {
+        let mut stores = stores_at(Pace::Calm);
+        stores.pass(idle_ms);
+        for word in ["1", "2"] {
+            stores.publish(PLANT, "r.a", word);
+            stores.publish(HOME, "p.a", word);
+            stores.pass(20);
+        }
+        assert_eq!([stores.words(HOME, "R"), stores.words(PLANT, "P")], ["1 2"; 2]);
+    }
+}
+
+#[test]
+fn a_copy_on_a_calm_edge_learns_of_a_lost_run_and_of_a_silent_origin() {
+    let mut stores = stores_at(Pace::Calm);
+    stores.homes[HOME].keeper.lose_origin(BrokerIndex(5));
+    stores.publish(HOME, "p.a", "1");
+    stores.pass(1_000);
+    assert_eq!(stores.words(PLANT, "P"), "1");
+
+    stores.pass(60_000);
+    stores.cut = Some(PLANT);
+    stores.pass(35_000);
+    assert_eq!(stores.shown(PLANT, "P", "state"), "unreachable");
 }

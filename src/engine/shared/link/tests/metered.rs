@@ -59,7 +59,7 @@ fn heads_are_short_unless_the_peer_or_the_tenant_refuses_that() {
     let short_bytes = Bridge::metered().steady_bytes();
     assert!(short_bytes < plain_bytes / 2, "{short_bytes} of {plain_bytes}");
 
-    let mut to_old_peer = Bridge { writer: LaneWriter::metered(0), ..Bridge::new() };
+    let mut to_old_peer = Bridge { writer: LaneWriter::new(Pace::Metered, 0), ..Bridge::new() };
     assert_eq!(to_old_peer.steady_bytes(), plain_bytes);
 
     let mut uncompressed = Bridge::metered();

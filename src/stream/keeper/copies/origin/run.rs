@@ -191,8 +191,13 @@ impl Run {
         }
     }
 
-    pub(in crate::keeper) const fn is_metered(&self) -> bool {
+    const fn is_metered(&self) -> bool {
         self.number & Request::METERED != 0
+    }
+
+    /// Returns true if the copy may be idle for so long that it must be told of the end of its run.
+    pub(in crate::keeper) const fn may_rest(&self) -> bool {
+        self.number & (Request::METERED | Request::CALM) != 0
     }
 
     /// Returns the estimated memory of the run without its draft, in bytes.

@@ -46,8 +46,7 @@ impl Keeper {
         let is_congested = self.flow.is_congested(run.to.origin);
         done!(self.follow_confirmation(id, confirmed)?);
         if ends_at <= now {
-            // An idle copy on a metered edge would not notice the end.
-            if let Some(run) = self.catalog.consumer_mut(id)?.run.take().filter(|run| run.is_metered()) {
+            if let Some(run) = self.catalog.consumer_mut(id)?.run.take().filter(|run| run.may_rest()) {
                 self.output.answers.extend(run.interruption(self.quota.payload_bytes));
             }
             return Ok(Progress::Done(None));

@@ -365,15 +365,18 @@ impl Keeper {
         run.answered_at = Some(self.now);
         let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
         run.repeats_at = self.now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
+        let has_moved = source.row.position.as_ref() != Some(&batch.position);
+        let has_news = has_moved || batch.lag > 0;
+        let rests = source.run_mut().is_some_and(|run| run.rests_after(has_news, self.now));
         source.lag = batch.lag;
         source.has_surplus =
             batch.origin_state.and_then(|origin_state| origin_state.holds).is_some_and(|holds| messages > holds);
-        if source.row.position.as_ref() != Some(&batch.position) {
+        if has_moved {
             self.source_row_mut(id)?.position = Some(batch.position);
         }
         self.save_lag(id);
         self.sources.recount(id);
-        self.send_request(id, Want::Messages)
+        if rests { Ok(()) } else { self.send_request(id, Want::Messages) }
     }
 
     /// Counts a restart, and tells the tenant.

@@ -9,6 +9,7 @@ use glocal_core::limits::{
     COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, METERED_REFUSAL_MS_MAX,
     STREAM_RETRY_MS,
 };
+use glocal_core::mesh::edge::Pace;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
@@ -51,18 +52,18 @@ impl Keeper {
         }
     }
 
-    /// Notes if the route to a store begins with a metered edge. It has effect on the next run.
-    pub(crate) fn set_metered(&mut self, site: Option<&SiteName>, is_metered: bool) {
+    /// Notes the pace of the first edge on the route to a store. It has effect on the next run.
+    pub(crate) fn set_pace(&mut self, site: Option<&SiteName>, pace: Pace) {
         let store = SiteName::store_name(site);
-        if is_metered {
-            self.sources.metered.insert(store.to_owned());
+        if pace == Pace::Fast {
+            self.sources.paces.remove(store);
         } else {
-            self.sources.metered.remove(store);
+            self.sources.paces.insert(store.to_owned(), pace);
         }
     }
 
     pub(in crate::keeper) fn is_metered(&self, site: Option<&SiteName>) -> bool {
-        self.sources.metered.contains(SiteName::store_name(site))
+        self.sources.paces.get(SiteName::store_name(site)) == Some(&Pace::Metered)
     }
 
     /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
@@ -261,10 +262,14 @@ impl Keeper {
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
-        let metered = if self.sources.metered.contains(source.store(&self.sites)) { Request::METERED } else { 0 };
+        let pace = match self.sources.paces.get(source.store(&self.sites)).copied().unwrap_or_default() {
+            Pace::Fast => 0,
+            Pace::Calm => Request::CALM,
+            Pace::Metered => Request::METERED,
+        };
         let takes_packed = if self.quota.compresses { Request::TAKES_PACKED } else { 0 };
         let of_marked = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
-        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed | metered | of_marked;
+        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed | pace | of_marked;
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));
@@ -283,6 +288,12 @@ impl Keeper {
         let source = self.sources.source_mut(id)?;
         let store = source.store(&self.sites).to_owned();
         let Some(run) = source.run_mut() else { return Ok(()) };
+        if std::mem::take(&mut run.is_resting) {
+            // The origin has owed no answer until now.
+            run.answered_at = Some(self.now);
+            run.repeats_at = self.now.plus_millis(SILENCE_MS);
+            return self.send_request(id, Want::Messages);
+        }
         let silent_ms = self.now.micros_since(run.answered_at.unwrap_or(run.began)) / 1000;
         run.repeats_at = self.now.plus_millis(silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS));
         if silent_ms >= SILENCE_MS {

@@ -1,0 +1,105 @@
+//! An HTTP connection to the controller, and the place in which a broker keeps one between its calls.
+//!
+//! A handshake costs about 6 kB, and the regular calls of a broker less than a tenth of that.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use glocal_core::limits::{ENROLL_ANSWER_BYTES_MAX, KEPT_CALL_AGE_SECONDS_MAX, KEPT_CALL_IDLE_SECONDS_MAX};
+use glocal_core::time::UnixTime;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::http1;
+use hyper::{Request, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+pub(crate) type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
+
+/// An answer of the controller.
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    pub(crate) body: Bytes,
+    /// Time of the controller.
+    pub(crate) date: Option<UnixTime>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    /// Reads and writes while it is polled. It is `None` after its end.
+    driver: Option<Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>>>,
+    opened: Instant,
+    used: Instant,
+}
+
+impl Connection {
+    pub(crate) async fn open(stream: TlsStream<TcpStream>) -> Result<Self, ExchangeError> {
+        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
+        Ok(Self { sender, driver: Some(Box::new(driver)), opened: Instant::now(), used: Instant::now() })
+    }
+
+    pub(crate) async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Result<Answer, ExchangeError> {
+        let Self { sender, driver, .. } = self;
+        let receive = async {
+            sender.ready().await?;
+            let response = sender.send_request(request).await?;
+            let status = response.status();
+            let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
+            let date = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(crate::unix_time);
+            let body = Limited::new(response.into_body(), ENROLL_ANSWER_BYTES_MAX).collect().await?.to_bytes();
+            Ok(Answer { status, body, date })
+        };
+        let drive = async {
+            // Its errors also reach the receiver, at the latest when it is dropped.
+            if let Some(running) = driver.as_mut() {
+                let _ = running.await;
+            }
+            *driver = None;
+            std::future::pending().await
+        };
+        let received = tokio::select! {
+            received = receive => received,
+            never = drive => never,
+        };
+        self.used = Instant::now();
+        received
+    }
+
+    /// Ends the connection in order, so that the controller counts no failure.
+    pub(crate) async fn close(self) {
+        drop(self.sender);
+        if let Some(driver) = self.driver {
+            let _ = driver.await;
+        }
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.driver.is_some()
+            && self.used.elapsed() < Duration::from_secs(KEPT_CALL_IDLE_SECONDS_MAX)
+            && self.opened.elapsed() < Duration::from_secs(KEPT_CALL_AGE_SECONDS_MAX)
+    }
+}
+
+/// The connection of the last successful call, for [`Controller::keeping`](crate::Controller::keeping). Its owner must
+/// [`clear`](Self::clear) it when its certificate or its trust in others changes.
+#[derive(Clone, Debug, Default)]
+pub struct KeptConnection(Arc<Mutex<Option<Connection>>>);
+
+impl KeptConnection {
+    /// Closes the connection, so that the next call opens a new one.
+    pub fn clear(&self) {
+        drop(self.take());
+    }
+
+    pub(crate) fn take(&self) -> Option<Connection> {
+        self.0.lock().ok()?.take().filter(Connection::is_fresh)
+    }
+
+    pub(crate) fn put(&self, connection: Connection) {
+        if let Ok(mut kept) = self.0.lock() {
+            *kept = Some(connection);
+        }
+    }
+}
