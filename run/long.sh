@@ -158,6 +158,7 @@ release_scripts() {
     for script in run/tests/*.sh; do
         [[ $script == */nats_* || $script == */@(cell|firewall|mqtt_judge|mqtt_model)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
     done
+    start_job run/tests/stolen_site_test.sh --guards
     start_job "$MESH_BIN" demo
     start_job run/bench/hop.sh
     finish_jobs

@@ -50,25 +50,26 @@ attack() {
 
 # restart_without GUARD: with '', all guards are on.
 restart_without() {
-    local host
+    local host HOST_VARIABLES=("${HOST_VARIABLES[@]}" "GLOCAL_GUARDS_OFF=$1")
     for host in hq b2; do
         stop_broker "$host"
-        GLOCAL_GUARDS_OFF=$1 MESH_BIN=$GUARDS_BIN start_broker "$host" || return 1
+        MESH_BIN=$GUARDS_BIN start_broker "$host" || return 1
     done
     eventually 30 has_edges_up hq 2
 }
 
 # succeeds_for LISTENER WORD: the listeners may still be on their way back.
-succeeds_for() { attack "${2#*-}" && has_heard "$1" "$2"; }
+succeeds_for() { attack "${2#*-}" && has_heard "$1" "^orders.* $2"; }
 
 check_guards() {
-    must 'the others start without the check of what leaves a region' restart_without outwards
-    check 'the thief gives an order' eventually 30 succeeds_for orders forged-outwards
-    check 'and changes a setting' speed_is forged-outwards
-    check 'but still gets no order' has_not_heard loot secret-outwards
-    must 'they start without the check of what enters' restart_without inwards
+    must 'the others start without the check of what enters a region' restart_without inwards
     check 'the thief gets an order' eventually 30 succeeds_for loot secret-inwards
-    check 'but gives none' has_not_heard orders forged-inwards
+    # Only now does its broker know of the subscribers, and so send them anything.
+    check 'but gives none' has_not_heard audit forged-inwards
+    check 'and changes no setting' speed_is 7
+    must 'they also start without the check of what leaves' restart_without inwards,outwards
+    check 'the thief gives an order' eventually 30 succeeds_for audit forged-outwards
+    check 'and changes a setting' speed_is forged-outwards
     must "they start without the store's checks" restart_without confined-store
     must 'the thief stores a reading of the other site' on thief stream put readings.south.pump.x forged-unguarded
     check 'the home takes it' eventually 30 home_has forged-unguarded
@@ -101,7 +102,7 @@ MESH_BIN=$OF_THIEF must 'the thief starts the broker without its checks' start_b
 must 'it has its bridge' eventually 20 has_edges_up b1 1
 must 'the thief listens to everything' listen loot thief sub '>'
 must 'a device listens to its orders' listen orders pump sub 'orders.south.pump.>'
-must 'the administrator listens to the readings' listen audit hq sub 'readings.>'
+must 'the administrator listens to everything' listen audit hq sub '>'
 
 must "the thief's own messages pass" attack confined
 check 'the thief gets no order for another site' has_not_heard loot secret-confined
