@@ -53,9 +53,9 @@ pub struct Reach {
     /// Regions that have a site of the tenant, but not its home. Releases before 0.9.0 do not list them.
     #[serde(default)]
     pub site_regions: Vec<String>,
-    /// Sites in these regions.
+    /// Region of each of its sites. Releases before 0.9.0 do not list them.
     #[serde(default)]
-    pub sites: Vec<String>,
+    pub sites: BTreeMap<String, String>,
 }
 
 /// Answer of [`ENROLLED`]. Names have the form `<tenant>/<region>/<name>`.

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use glocal_client::{Client, ConnectOptions};
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_core::text::shell_word;
-use glocal_enroll::Chain;
+use glocal_enroll::{Chain, Controller, api};
 use glocal_fabric::apply::now;
 use glocal_fabric::words::some;
 use serde_json::{Value, json};
@@ -92,16 +92,25 @@ fn reader(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> 
 
 async fn search(mut options: ConnectOptions, authors: &BTreeSet<String>, flag: &str) -> Option<Left> {
     options.reconnect.enabled = false;
+    let sites = planned_sites(&options).await.unwrap_or_default();
     let client = tokio::time::timeout(PATIENCE, Client::connect(options)).await.ok()?.ok()?;
     let home = Home::new(client, PATIENCE, false);
-    let left = search_stores(&home, authors, flag).await;
+    let left = search_stores(&home, sites, authors, flag).await;
     home.client.close().await;
     left
 }
 
-async fn search_stores(home: &Home, authors: &BTreeSet<String>, flag: &str) -> Option<Left> {
+/// Returns all sites of the tenant. Only the controller lists them, and only for an administrator.
+async fn planned_sites(options: &ConnectOptions) -> Option<BTreeSet<String>> {
+    let controller = Controller::of(options).ok()?;
+    let path = format!("{}?version=0", api::REACH);
+    let reach: api::Reach = tokio::time::timeout(PATIENCE, controller.get(&path)).await.ok()?.ok()?;
+    Some(reach.sites.into_keys().collect())
+}
+
+/// Searches the home, `sites`, and the sites from which the home copies.
+async fn search_stores(home: &Home, mut sites: BTreeSet<String>, authors: &BTreeSet<String>, flag: &str) -> Option<Left> {
     let streams = home.streams.list_streams().await.ok()?;
-    let mut sites = BTreeSet::new();
     if let Some(marked) = streams.iter().find(|info| at_sites::is_marked(&info.config)) {
         sites.extend(at_sites::sites_of(&home.info_if_told(&marked.config.name).await?));
     }

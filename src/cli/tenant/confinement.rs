@@ -55,7 +55,8 @@ pub(super) async fn tell(desk: &Desk, options: &ConnectOptions, before: &Section
     let Ok(client) = connect(options.clone()).await else {
         return complain("note", "their clients and copies were not checked, because no broker admits this client");
     };
-    tell_of_copies(&client, &reach.sites).await;
+    let confined = reach.sites.into_iter().filter(|(_, region)| reach.site_regions.contains(region));
+    tell_of_copies(&client, &Vec::from_iter(confined.map(|(site, _)| site))).await;
     tell_of_clients(client, &regions).await;
 }
 

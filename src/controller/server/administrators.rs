@@ -151,10 +151,11 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         let section = issuer.bundle.section(id.as_str());
         let acting = section.map(|section| issuer.directory.protection(issuer.bundle, section).acting);
         let administrators = acting.iter().flatten().map(ToString::to_string).collect();
-        let distant = || section.iter().flat_map(|section| section.distant_sites());
-        let site_regions: std::collections::BTreeSet<_> = distant().map(|(_, region)| region.to_string()).collect();
+        let distant = section.iter().flat_map(|section| section.distant_sites());
+        let site_regions: std::collections::BTreeSet<_> = distant.map(|(_, region)| region.to_string()).collect();
         let site_regions = site_regions.into_iter().collect();
-        let sites = distant().map(|(site, _)| site.to_string()).collect();
+        let sites = section.iter().flat_map(|section| section.sites());
+        let sites = sites.filter_map(|site| Some((site.name.to_string(), site.broker()?.region().to_string()))).collect();
         let mut reach =
             Reach { regions, pending: Vec::new(), revoked: Vec::new(), administrators, site_regions, sites };
         let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);

@@ -73,6 +73,8 @@ pub struct Gossip {
     /// Requested sections that have not arrived.
     requested: HashSet<[u8; 32]>,
     requested_head: Option<[u8; 32]>,
+    /// Digests whose requests have timed out. A busy peer still answers each of them.
+    overdue: HashSet<[u8; 32]>,
     /// Time of the last progress of the open requests.
     since: Time,
     arriving: Option<Arriving>,
@@ -98,6 +100,7 @@ impl Gossip {
             declined: BTreeSet::new(),
             requested: HashSet::new(),
             requested_head: None,
+            overdue: HashSet::new(),
             since: now,
             arriving: None,
             requests: VecDeque::new(),
@@ -137,6 +140,10 @@ impl Gossip {
     /// Queues the requests that are due. Must be called from time to time.
     pub fn tick(&mut self, holding: &Holding, now: Time) {
         if now >= self.since.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
+            if self.overdue.len() > BUNDLE_DIGESTS_MAX {
+                self.overdue.clear();
+            }
+            self.overdue.extend(self.requested.iter().chain(&self.requested_head));
             // Missing sections are requested again if they are still needed, and a head if it is still newer.
             self.wanted.extend(self.requested.drain().filter(|digest| holding.wants(digest)));
             self.requested_head = None;
@@ -193,14 +200,23 @@ impl Gossip {
         Ok(())
     }
 
-    /// Adds a part of a requested head or section. Returns the whole after the last part.
+    /// Adds a part of a requested head or section. Returns the whole after the last part. A late answer that does not fit is ignored.
     ///
     /// # Errors
     /// [`GossipFault::Unrequested`].
     pub fn on_part(&mut self, part: BundlePart, now: Time) -> Result<Option<Arrival>, GossipFault> {
+        let is_overdue = self.overdue.contains(&part.digest);
+        let added = self.add_part(part, now);
+        if is_overdue { added.or(Ok(None)) } else { added }
+    }
+
+    fn add_part(&mut self, part: BundlePart, now: Time) -> Result<Option<Arrival>, GossipFault> {
         let BundlePart { digest, total, offset, bytes } = part;
         let is_head = self.requested_head == Some(digest);
         if !is_head && !self.requested.contains(&digest) {
+            return Err(GossipFault::Unrequested);
+        }
+        if offset > 0 && self.arriving.is_none() {
             return Err(GossipFault::Unrequested);
         }
         self.since = now;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_core::limits::{BRIDGE_FRAMES_WAITING_MAX, BRIDGE_REFUSALS_MAX};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Command, Outcome};
@@ -28,6 +29,8 @@ use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_MS: u64 = 1_000;
+/// The same for a calm edge, whose cost decides no route. At a hub, the reports of all sites would otherwise delay their frames.
+const CALM_RTT_MS: u64 = 30_000;
 
 /// Parts of a bridge that the exchange of frames only reads.
 pub(super) struct Conversation<'b> {
@@ -221,7 +224,8 @@ impl<'l> LinkStateStream<'l> {
     /// Reports the round-trip time to the topology.
     async fn measured(&mut self, context: &Context, micros: u64) {
         let now = context.clock.now();
-        if self.reported_at.is_none_or(|reported_at| now >= reported_at.plus_millis(RTT_MS)) {
+        let interval_ms = if self.link.edge().pace() == Pace::Calm { CALM_RTT_MS } else { RTT_MS };
+        if self.reported_at.is_none_or(|reported_at| now >= reported_at.plus_millis(interval_ms)) {
             self.reported_at = Some(now);
             context.control.apply(vec![Command::Rtt { edge: self.link.edge().key(), micros }]).await;
         }

@@ -102,7 +102,9 @@ impl ConnectionState {
 
     /// Returns true if the edge is down, and its reason does not show that packets of the peer arrive.
     pub const fn lacks_packets(&self) -> bool {
-        !self.up && matches!(self.failure, None | Some(Failure::Unreachable | Failure::Silent | Failure::Closed))
+        // A bridge that is just ending still has its address, and no reason yet.
+        let is_down = !self.up && self.remote.is_empty();
+        is_down && matches!(self.failure, None | Some(Failure::Unreachable | Failure::Silent | Failure::Closed))
     }
 
     /// Records a failure. Returns true if its reason differs from the last one, so it should be logged.

@@ -132,3 +132,42 @@ fn a_broker_that_keeps_changing_its_version_does_not_keep_the_disk_busy() {
         "commands wait for this one"
     );
 }
+
+/// Runs curl with the certificate of a broker, and returns its output.
+fn curl_as(site: &Machine, words: &[&str]) -> String {
+    let mut curl = Command::new("curl");
+    curl.args(["-sSk", "--noproxy", "*", "--cert"]).arg(site.path("state/node.pem"));
+    text(&curl.arg("--key").arg(site.path("state/node.key")).args(words).output().unwrap())
+}
+
+#[test]
+fn only_the_regular_calls_of_a_broker_share_a_connection() {
+    let hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    let connections = |path: &str| {
+        let url = format!("https://{}/glocal/v1/{path}", hub.enroll);
+        curl_as(&site, &["-w", "%{http_code}:%{num_connects} ", "-o", "/dev/null", &url, "-o", "/dev/null", &url])
+    };
+    assert_eq!(connections("node").trim(), "200:1 200:0");
+    assert_eq!(connections("node/usage").trim(), "200:1 200:0");
+    assert_eq!(connections("tokens").trim(), "403:1 403:1");
+    said(&hub.machine, "revoke --broker plant/b1", 0);
+    eventually_blocking("the refusal", || (connections("node").trim() == "403:1 403:1").then_some(()));
+}
+
+#[test]
+fn a_broker_cannot_bill_a_tenant_that_it_does_not_serve() {
+    let hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    let hq = &hub.machine;
+    said(hq, "fabric add tenant beta --regions hq", 0);
+    let today = glocal_core::usage::Day::of(glocal_node::trust::unix_now());
+    let record = format!("glocal-usage 1\nacme 0 1 555 0 0 0 0 0 0 -\nbeta 0 1 777 0 0 0 0 0 0 -\n= {today} 00000001 0 1 stopped\n");
+    let url = format!("https://{}/glocal/v1/node/usage", hub.enroll);
+    assert_eq!(curl_as(&site, &["--data-binary", &record, &url]).trim(), "1");
+
+    let bill = hq.ok(&["usage", "--from", &today.to_string(), "--by", "broker", "--csv"]);
+    let billed = |tenant: &str| bill.lines().any(|line| line.contains(tenant) && line.contains("plant/b1"));
+    assert_eq!([billed("acme"), billed("beta")], [true, false], "{bill}");
+    soon_says(hq, "status", "plant/b1 has reported the usage of tenants that it does not serve");
+}

@@ -211,6 +211,19 @@ fn missing_parts_are_requested_again() {
 }
 
 #[test]
+fn a_busy_peer_may_answer_a_request_and_its_repetition() {
+    let mut a = End::new(1, &[], &[]);
+    let part = |offset| BundlePart { digest: [2; 32], total: 10, offset, bytes: vec![0; 5] };
+    a.gossip.on_notice(BundleNotice { epoch: 1, version: 2, digest: [2; 32] }, &a.holding, NOW);
+    assert_eq!(a.gossip.on_part(part(0), NOW), Ok(None));
+    let later = Time::from_millis(BUNDLE_TRANSFER_MS_MAX);
+    a.gossip.tick(&a.holding, later);
+    let arrived = [5, 0, 5, 0, 5].map(|offset| a.gossip.on_part(part(offset), later).unwrap().is_some());
+    assert_eq!(arrived, [false, false, true, false, false]);
+    assert_eq!(a.gossip.on_part(BundlePart { digest: [3; 32], ..part(0) }, later), Err(GossipFault::Unrequested));
+}
+
+#[test]
 fn a_peer_that_changes_its_head_and_reads_nothing_fills_no_queue() {
     let pieces = [piece("acme", &["one"], 1, 10)];
     let mut end = End::new(1, &pieces, &pieces);
