@@ -568,7 +568,7 @@ pub const LINK_COST_MAX: u32 = 1_000_000;
 /// Round-trip time that costs as much as one more hop, in microseconds. The processing time of brokers and the jitter of a loaded
 /// machine must not move routes between links of one site.
 pub const LINK_COST_MICROS: u64 = 5_000;
-/// Number of round-trip times that are remembered for one edge, about one per second. A cost needs half of them.
+/// Number of round-trip times that are remembered for one edge, about one per second unless it is calm. A cost needs half of them.
 pub const LINK_RTTS: usize = 8;
 /// Least pause before a running broker begins another incarnation because it has received a later one of its own, in
 /// milliseconds.

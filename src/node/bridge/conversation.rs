@@ -29,8 +29,9 @@ use crate::trust::{PeerChain, Usage, unix_now};
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_MS: u64 = 1_000;
-/// The same for a calm edge, whose cost decides no route. At a hub, the reports of all sites would otherwise delay their frames.
-const CALM_RTT_MS: u64 = 30_000;
+/// The same for a calm edge. A cost follows the least of several reports, so a minute of overload at a hub changes none. The new costs of
+/// all its edges would go to all sites, and add to that load.
+const CALM_RTT_MS: u64 = 15_000;
 
 /// Parts of a bridge that the exchange of frames only reads.
 pub(super) struct Conversation<'b> {

@@ -233,9 +233,8 @@ impl Topology {
     /// Announces a changed cost, if this is the lesser end, the difference is more than jitter, and the last
     /// announcement is old enough.
     fn announce_cost(&mut self, key: EdgeKey, now: Time) {
-        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.rtts.len() >= LINK_RTTS / 2) else {
-            return;
-        };
+        let has_basis = |own: &&OwnEdge| own.has_new_metric || own.rtts.len() >= LINK_RTTS / 2;
+        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0).filter(has_basis) else { return };
         let place = own.place;
         let announced = own.cost_announced;
         let cost = own.cost();
