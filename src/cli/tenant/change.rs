@@ -11,6 +11,7 @@ use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPar
 use glocal_fabric::diff;
 use glocal_fabric::plan::{PartFile, parse_tenant_file};
 use glocal_fabric::safeguard::Consent;
+use glocal_fabric::words::some;
 use glocal_settings::ConfigErrors;
 use serde_json::json;
 
@@ -168,7 +169,8 @@ impl Change<'_> {
         }
 
         // The administrator may revoke itself.
-        let reporter = if self.wait.wait.is_some() && rules.is_some() {
+        let asks_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
+        let reporter = if asks_brokers {
             Reporter::open(self.options, self.wait).await?
         } else {
             None
@@ -190,7 +192,12 @@ impl Change<'_> {
         self.print(&lines, version, &lacking, !declared.is_empty())?;
         at_sites::tell(&lacking, self.wait.wait.is_some())?;
         if let Some((reporter, version)) = reporter.zip(version) {
-            reach::require(self.wait, version, reporter.pending(version).await.as_deref())?;
+            let pending = reporter.pending(version).await;
+            reach::require(self.wait, version, pending.as_deref())?;
+            if let Some(pending) = pending.filter(|pending| !pending.is_empty()) {
+                let names = some(pending.iter().map(|name| escape(name.as_bytes())));
+                complain("warning", &format!("these brokers have not confirmed the new rules, and may still use the old ones: {names}"));
+            }
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -9,7 +9,7 @@ use glocal_core::name::{RawName, SiteName};
 use glocal_core::sender;
 
 use crate::config::StreamConfig;
-use crate::keeper::{Keeper, Rights};
+use crate::keeper::{Keeper, Owner, Rights, Sites};
 use crate::protocol::{Message, Mode, Request, Want};
 
 /// Reason why a store serves the request of a copy.
@@ -70,16 +70,32 @@ impl Keeper {
         creator: &dyn Rights,
     ) -> Result<(), ApiError> {
         let own = self.store_name();
-        let Some(region) = self.sites.confinement.as_ref().and_then(|confinement| confinement.of_site(own)) else {
-            return Ok(());
-        };
-        if store == own || config.is_at_sites() {
-            return Ok(());
-        }
-        if store != SiteName::HOME {
-            return Err(refusal(format!("the site '{own}' is confined, and copies only from the home")));
-        }
+        let Some(region) = self.sites.own_region().filter(|_| store != own && !config.is_at_sites()) else { return Ok(()) };
+        self.check_reached(store)?;
         if region.has_client(creator.author().name()) { Ok(()) } else { Err(only_own_clients(own)) }
+    }
+
+    /// At a confined site, refuses a copy from another site. The edge would drop its requests.
+    pub(in crate::keeper) fn check_reached(&self, store: &str) -> Result<(), ApiError> {
+        let own = self.store_name();
+        if self.sites.own_region().is_none() || store == own || store == SiteName::HOME {
+            return Ok(());
+        }
+        Err(refusal(format!("the site '{own}' is confined, and copies only from the home")))
+    }
+
+    /// Ends the runs of copies at sites that have just become confined. They would get messages until their next request is due.
+    pub(in crate::keeper) fn end_unwarranted_runs(&mut self, before: &Sites) {
+        self.cache.visit(self.catalog.consumers.len());
+        for consumer in self.catalog.consumers.values_mut() {
+            let Some(copy) = &consumer.row.copy else { continue };
+            let is_new = self.sites.confined(&copy.store).is_some() && before.confined(&copy.store).is_none();
+            if let Some(run) = consumer.run.take_if(|_| is_new) {
+                self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+                // Its next step frees the charge for the run.
+                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+            }
+        }
     }
 
     /// Checks a message that was copied from the store `from`. Returns it without its sender, if a confined site has named a stranger.

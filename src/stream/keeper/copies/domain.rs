@@ -33,8 +33,13 @@ impl Sites {
     /// Returns the region of another store, if that is confined and not this store's own.
     pub(in crate::keeper) fn confined(&self, store: &str) -> Option<Region<'_>> {
         let confinement = self.confinement.as_ref().filter(|_| !off(Guard::ConfinedStore))?;
-        let own = confinement.of_site(self.own_name()).map(Region::name);
+        let own = self.own_region().map(Region::name);
         confinement.of_site(store).filter(|region| Some(region.name()) != own)
+    }
+
+    /// Returns the region of this store, if that is confined.
+    pub(in crate::keeper) fn own_region(&self) -> Option<Region<'_>> {
+        self.confinement.as_ref()?.of_site(self.own_name())
     }
 
     /// Returns true if the tenant has a store with this name.

@@ -183,3 +183,26 @@ fn a_site_hears_nothing_of_a_subscription_that_it_cannot_serve() {
         assert_eq!(of_mill, if is_confined { 1 } else { 2 });
     }
 }
+
+#[test]
+fn the_key_ends_a_running_copy_between_sites_at_once() {
+    let mut stores = collecting(false);
+    stores.create(MILL, "SPARE", json!({ "sources": [origin("R", "plant")] }));
+    stores.publish(PLANT, "r.plant.x", "a");
+    stores.pass(1000);
+    confine(&mut stores, true, &[]);
+    let tell = |stores: &mut Stores, at: usize| {
+        let all = [PLANT, MILL].into_iter().filter_map(site).collect();
+        stores.homes[at].keeper.set_sites(Sites { own: site(at), all, confinement: stores.confinement.clone() });
+    };
+    // The mill does not cooperate, and its requests no longer arrive.
+    stores.loses = |from, _| from == MILL;
+    tell(&mut stores, PLANT);
+    stores.publish(PLANT, "r.plant.x", "b");
+    stores.pass(1000);
+    assert_eq!(stores.words(MILL, "SPARE"), "a");
+    tell(&mut stores, MILL);
+    stores.pass(6000);
+    assert_eq!(stores.words(MILL, "SPARE"), "a");
+    assert_eq!(stores.shown(MILL, "SPARE", "state"), "refused");
+}

@@ -30,7 +30,10 @@ impl Keeper {
         if self.sites == sites {
             return;
         }
-        self.sites = sites;
+        let before = std::mem::replace(&mut self.sites, sites);
+        if self.sites.confinement.is_some() {
+            self.end_unwarranted_runs(&before);
+        }
         self.plan_definitions();
         for stream in self.copying_streams() {
             self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);

@@ -213,9 +213,10 @@ impl Keeper {
         self.note_news(id);
         let source = self.sources.source(id).ok().filter(|source| source.plan.is_some() && !source.is_template());
         let Some(source) = source else { return Ok(Progress::Done(None)) };
-        let has_site = self.sites.has(source.store(&self.sites));
+        let store = source.store(&self.sites);
+        let may_ask = self.sites.has(store) && self.check_reached(store).is_ok();
         match &source.activity {
-            Activity::Running(_) | Activity::Full(..) if !has_site => self.begin_run(id, false)?,
+            Activity::Running(_) | Activity::Full(..) if !may_ask => self.begin_run(id, false)?,
             Activity::Paused(until) if *until > self.now => return Ok(Progress::Done(Some(*until))),
             Activity::Paused(_) => self.begin_run(id, false)?,
             Activity::Full(shape, until) => {
@@ -260,6 +261,10 @@ impl Keeper {
         if !self.sites.has(source.store(&self.sites)) {
             let error = ApiError::unknown_site(source.store(&self.sites));
             self.fail_source(id, Fault { state: CopyState::Missing, error });
+            return Ok(());
+        }
+        if let Err(error) = self.check_reached(source.store(&self.sites)) {
+            self.fail_source(id, Fault { state: CopyState::Refused, error });
             return Ok(());
         }
         let pace = match self.sources.paces.get(source.store(&self.sites)).copied().unwrap_or_default() {
