@@ -54,7 +54,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   hundred    prints what one site pays for 9 and for 99 others, and fails unless all settle after a kill of their hub
              (run/bench/hundred.sh; 20 min, needs root)
   forward    'glocal forward' loses, repeats and reorders nothing in five rounds of cuts and kills, and keeps its other promises
-             (run/tests/forward_test.sh). Its rate, delay and memory keep their bounds (run/bench/forward.sh; 15 min in all, needs root)
+             (run/tests/forward_test.sh). PostgreSQL gets each reading once, through faults and restores (run/tests/forward_sql_test.sh).
+             Its rate, delay and memory keep their bounds (run/bench/forward.sh; 25 min in all, needs root)
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
              stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
   devices    devices with passwords work through 'glocal proxy', also in Chromium and beside a flood; with 5,000 of them it keeps its bounds
@@ -300,8 +301,9 @@ part_sites() {
 part_forward() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare python jq openssl postgres mosquitto faketime tinyproxy ip namespaces tun || return 1
+    prepare python jq openssl postgres pgbouncer mosquitto faketime tinyproxy ip namespaces tun || return 1
     run/tests/forward_test.sh --rounds 5 || failed=1
+    run/tests/forward_sql_test.sh || failed=1
     run/bench/forward.sh || failed=1
     return "$failed"
 }

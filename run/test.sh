@@ -182,11 +182,12 @@ declare -A OPTIONS=(
     [cell_test]=--short [http_test]=--short [firewall_test]=--short [sites_test]=--short [mqtt_test]=--short
     [migrate_test]=--short [interference_test]=--short [mqtt_judge_test]=--short [recovery_test]='--only hub,revocations' [forward_test]=--short
     [mqtt_model_test]=--short [routine_test]=--short [mqtt_proxy_test]=--short [device_keys_test]=--short [usage_test]=--short
-    [years_test]=--short [room_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
+    [forward_sql_test]=--short [years_test]=--short [room_test]=--short [tenant_namespacing_test]='--mode namespaced' [tenant_isolation_mesh_test]='--mode flat'
 )
 declare -A NEEDS=(
     [cell_test]='python openssl postgres' [lone_cell_test]='openssl postgres'
     [insider_test]='python openssl curl jq' [sites_test]='python node' [sites_differential_test]='python openssl'
+    [examples_renewal_test]='python node openssl jq faketime'
     [examples_test]='python node' [nats_streams_test]='python node openssl'
     [nats_clients_test]='python node openssl nats_server' [nats_websocket_test]='python node node_20 openssl'
     [federation_failover_test]='ip namespaces' [one_way_loss_test]='ip namespaces'
@@ -199,10 +200,10 @@ declare -A NEEDS=(
     [http_test]='python curl jq' [released_names_test]='python openssl' [mqtt_test]='python node openssl mosquitto small_tls'
     [migrate_test]='python jq' [proxy_test]='python openssl jq' [atomic_test]=python [services_test]='python curl jq mosquitto'
     [interference_test]=python [mqtt_judge_test]='python node mosquitto' [recovery_test]='jq ip namespaces mosquitto faketime'
-    [forward_test]='python jq mosquitto' [metered_test]=jq [mqtt_model_test]=python
+    [forward_test]='python jq mosquitto' [forward_sql_test]='python jq openssl postgres' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
     [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python [years_test]='python ip own_namespaces'
-    [tenant_file_test]='jq ip namespaces' [room_test]='jq own_namespaces' [stolen_site_test]=jq
+    [tenant_file_test]='jq ip namespaces' [room_test]='jq own_namespaces' [stolen_site_test]=jq [purposes_test]='python node jq mosquitto'
 )
 
 # Scripts that take cases of other tests further. Only 'run/long.sh' runs them, in its parts 'release' and 'clients'.

@@ -25,4 +25,6 @@ if (!run || !keyFile) {
   console.error("usage: node agent.mjs sensor|worker SERVER ROOT CERTIFICATE KEY");
   process.exit(1);
 }
-await run(await connect({ servers, tls: { caFile, certFile, keyFile }, maxReconnectAttempts: -1 }));
+// With paths in place of contents, each connection reads the file that 'glocal renew' has written. The attempts go on if that comes late.
+const tls = { caFile, certFile, keyFile };
+await run(await connect({ servers, tls, maxReconnectAttempts: -1, ignoreAuthErrorAbort: true }));

@@ -25,11 +25,22 @@ async def worker(client):
         print(reading.subject, reading.data.decode(errors="replace"), flush=True)
 
 
-async def main(role, server, root, certificate, key):
+async def connect(server, root, certificate, key):
+    """Reads the files, and connects. nats-py repeats its attempts with the same certificate, so they must be limited."""
     tls = ssl.create_default_context(cafile=root)
     tls.load_cert_chain(certificate, key)
-    client = await nats.connect(server, tls=tls, max_reconnect_attempts=-1)
-    await (sensor if role == "sensor" else worker)(client)
+    return await nats.connect(server, tls=tls, max_reconnect_attempts=3)
+
+
+async def main(role, server, root, certificate, key):
+    """The connection closes at the end of its certificate. The next one reads the file that 'glocal renew' has written."""
+    while True:
+        try:
+            client = await connect(server, root, certificate, key)
+            await (sensor if role == "sensor" else worker)(client)
+        except (OSError, asyncio.TimeoutError, nats.errors.Error) as error:
+            print(f"not connected: {error!r}", file=sys.stderr)
+        await asyncio.sleep(1)
 
 
 if len(sys.argv) != 6 or sys.argv[1] not in ("sensor", "worker"):

@@ -1,10 +1,10 @@
 //! A sensor and a worker, with the crates `glocal-client`, `tokio` and `anyhow`.
 
-use std::io::{Write, stdout};
+use std::io::{Write, stderr, stdout};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use glocal_client::{Class, Client, ConnectOptions, PemSource, Publish};
+use glocal_client::{Class, Client, ConnectOptions, PemSource, Publish, PublishError};
 
 const USAGE: &str = "usage: agent sensor|worker SERVER ROOT CERTIFICATE KEY";
 
@@ -12,7 +12,13 @@ const USAGE: &str = "usage: agent sensor|worker SERVER ROOT CERTIFICATE KEY";
 async fn sensor(client: Client) -> Result<()> {
     for degrees in (20..25).cycle() {
         let reading = Publish::new("readings.rust", degrees.to_string());
-        client.publish_with(Publish { class: Some(Class::Tele), ..reading }).await?;
+        match client.publish_with(Publish { class: Some(Class::Tele), ..reading }).await {
+            // The client connects again by itself, also if its certificate is renewed late.
+            Err(error @ (PublishError::Timeout | PublishError::Disconnected)) => {
+                writeln!(stderr(), "a reading is lost: {error}")?;
+            }
+            result => _ = result?,
+        }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(())
@@ -31,6 +37,7 @@ async fn worker(client: Client) -> Result<()> {
 async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().collect();
     let [_, role, server, root, certificate, key] = arguments.as_slice() else { bail!(USAGE) };
+    // With files in place of texts, each connection reads the certificate that `glocal renew` has written.
     let options = ConnectOptions::new(vec![server.parse()?], PemSource::File(root.into()))
         .identity(PemSource::File(certificate.into()), PemSource::File(key.into()));
     let client = Client::connect(options).await?;

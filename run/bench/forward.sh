@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Speed, delay and memory of 'glocal forward' between two fabrics. Ends with lines "goal <name> <measured> <bound> ok|short"; fails when
-# one is short.
+# Speed, delay and memory of 'glocal forward' between two fabrics, and into PostgreSQL. Ends with lines
+# "goal <name> <measured> <bound> ok|short"; fails when one is short.
 set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # A binary that is named is taken as it is.
@@ -12,6 +12,8 @@ source "$HERE/../lib.sh"
 source "$HERE/../lib/join.sh"
 # shellcheck source=run/lib/forward.sh
 source "$HERE/../lib/forward.sh"
+# shellcheck source=run/lib/postgres.sh
+source "$HERE/../lib/postgres.sh"
 # shellcheck source=run/lib/netns.sh
 source "$HERE/../lib/netns.sh"
 # shellcheck source=run/bench/fairness/link-lib.sh
@@ -21,12 +23,13 @@ usage() {
     cat <<'END'
 usage: run/bench/forward.sh [--part NAME]… [--messages N]
 
-Needs 3 GiB in TMPDIR, and about 4 minutes.
+Needs 3 GiB in TMPDIR, and about 6 minutes.
 
   --part NAME     only these; by default all of:
                     rate    messages of 256 B per second on loopback, and the command's memory; first for a tenth of the messages,
                             to see if memory grows with them
                     delay   the time from a subscriber at the source to one at the receiver, at 100 messages per second
+                    sql     readings of 100 B per second into PostgreSQL, beside the same inserts from a plain program, and the memory
                     link    the share of 100 Mbit/s and 40 ms that a third as many messages of 1 KiB fill; needs root
   --messages N    messages in the backlog; 1500000. With fewer, the first tenth ends before the memory has settled
 
@@ -37,44 +40,49 @@ END
 PARTS=() MESSAGES=1500000
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
-        --part:rate | --part:delay | --part:link) PARTS+=("$2") && shift ;;
+        --part:rate | --part:delay | --part:sql | --part:link) PARTS+=("$2") && shift ;;
         --messages:[1-9]*) MESSAGES=$2 && shift ;;
         -h:* | --help:*) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
     shift
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(rate delay link)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(rate delay sql link)
 if $NEEDS_BUILD; then (cd "$REPO" && cargo build --release --quiet --locked --bin glocal); fi
 temporary_hosts forward
 CLIENT_SECONDS_MAX=300
 CHILDREN=()
-trap 'end_children "${CHILDREN[@]}"; end_hosts' EXIT
+trap 'end_children "${CHILDREN[@]}"; postgres_stop "$MESH_DIR/db" immediate; end_hosts' EXIT
 trap 'exit 130' INT TERM
 GOALS=$MESH_DIR/run/goals
 
 has_part() { [[ " ${PARTS[*]} " == *" $1 "* ]]; }
 
-# catch_up FROM TO STREAM MESSAGES BYTES: forwards a new backlog. Sets TAKEN_MS, from the command's start to its end, and PEAK_KIB.
-catch_up() {
+# measure STREAM MESSAGES BYTES OPTION…: forwards a backlog. Sets TAKEN_MS, from the command's start to its end, and PEAK_KIB.
+measure() {
     local began pid peak used ticks=0
-    must 'the source has a stream' on "$1" stream create "$3" --context admin
-    must 'the receiver has a stream' on "$2" stream create "$3" --context admin
-    seq -f "%0$5.0f" "$4" | on "$1" stream put "$3.new" --lines --context admin >/dev/null
     began=$(now_ms)
-    start_forward "$3" --from "$1" --to "$2" --stream "$3" --until-empty
-    pid=$(<"$MESH_DIR/run/$3.sub")
+    start_forward "$1" --stream "$1" --until-empty "${@:4}"
+    pid=$(<"$MESH_DIR/run/$1.sub")
     while peak=$(grep VmHWM "/proc/$pid/status" 2>/dev/null); do
         PEAK_KIB=${peak//[!0-9]/}
         if read -ra used 2>/dev/null <"/proc/$pid/stat"; then ticks=$((used[13] + used[14])); fi
-        [ $(($(now_ms) - began)) -lt $((CLIENT_SECONDS_MAX * 1000)) ] || die 'the forward does not end' "$(cat "$MESH_DIR/run/$3.err")"
+        [ $(($(now_ms) - began)) -lt $((CLIENT_SECONDS_MAX * 1000)) ] || die 'the forward does not end' "$(cat "$MESH_DIR/run/$1.err")"
         sleep 0.05
     done
     TAKEN_MS=$(($(now_ms) - began))
-    rm "$MESH_DIR/run/$3.sub"
+    rm "$MESH_DIR/run/$1.sub"
+    say "$2 messages of $3 B: $TAKEN_MS ms, $(($2 * 1000 / TAKEN_MS)) messages/s; the command took at most $((PEAK_KIB / 1024)) MiB," \
+        "and $((ticks * 1000000 / $(getconf CLK_TCK) / $2)) µs of processor time per message"
+}
+
+# catch_up FROM TO STREAM MESSAGES BYTES: measures a new backlog.
+catch_up() {
+    must 'the source has a stream' on "$1" stream create "$3" --context admin
+    must 'the receiver has a stream' on "$2" stream create "$3" --context admin
+    seq -f "%0$5.0f" "$4" | on "$1" stream put "$3.new" --lines --context admin >/dev/null
+    measure "$3" "$4" "$5" --from "$1" --to "$2"
     must 'all messages have arrived' has_stored "$4" "$2" "$3" --context admin
-    say "$4 messages of $5 B: $TAKEN_MS ms, $(($4 * 1000 / TAKEN_MS)) messages/s; the command took at most $((PEAK_KIB / 1024)) MiB," \
-        "and $((ticks * 1000000 / $(getconf CLK_TCK) / $4)) µs of processor time per message"
 }
 
 part_rate() {
@@ -103,6 +111,31 @@ part_delay() {
     say "delay-p99-ms $p99 most 10" >>"$GOALS"
 }
 
+# into_table STREAM MESSAGES: forwards a new backlog into an empty table.
+into_table() {
+    local db=$MESH_DIR/db
+    must 'the source has a stream' on c stream create "$1" --sender --context admin
+    seq -f '{"value":%090.0f}' "$2" | on c stream put "$1.plant.press-7" --lines --context admin >/dev/null
+    postgres_psql "$db" glocal --command 'SET client_min_messages = warning' --command 'DROP TABLE IF EXISTS glocal_messages CASCADE' --command CHECKPOINT
+    measure "$1" "$2" 100 --from c --to "$(postgres_url "$db")" --database-ca "$db/ca.pem" --database-password-file "$db/password"
+    must 'the table has all rows' same "$(postgres_sql "$db" 'SELECT count(*) FROM glocal_messages')" "$2"
+}
+
+part_sql() {
+    local db=$MESH_DIR/db small_kib plain_ms
+    must 'the database starts' postgres_create "$db"
+    must 'the source starts' start_fabric c 127.0.0.1 acme
+    into_table few "$((MESSAGES / 10))"
+    small_kib=$PEAK_KIB
+    into_table many "$MESSAGES"
+    stop_broker c
+    plain_ms=$(python3 -B "$REPO/tests/bench/inserts.py" "$(postgres_url "$db")" "$db")
+    say "the same inserts from a plain program: $plain_ms ms, $((MESSAGES * 1000 / plain_ms)) rows/s"
+    say "sql-percent-of-plain $((100 * plain_ms / TAKEN_MS)) least 70" >>"$GOALS"
+    say "sql-memory-growth-kib $((PEAK_KIB - small_kib)) most $(((MESSAGES - MESSAGES / 10) * 100 / 1024 / 20))" >>"$GOALS"
+    postgres_stop "$db"
+}
+
 # The source and the forward are on the left.
 part_link() {
     local count=$((MESSAGES / 3))
@@ -123,6 +156,7 @@ if has_part rate || has_part delay; then
     stop_broker a
     stop_broker b
 fi
+if has_part sql; then part_sql; fi
 if has_part link; then part_link; fi
 while read -r name measured how bound; do goal "$name" "$measured" "$how" "$bound"; done <"$GOALS"
 [ "$SHORT" -eq 0 ]

@@ -9,6 +9,9 @@
 #   postgres_add_standby "$MESH_DIR/db" "$MESH_DIR/db2" # a synchronous standby
 #   postgres_stop "$MESH_DIR/db" immediate; postgres_promote "$MESH_DIR/db2"
 
+# Command that runs the programs of the server elsewhere, such as in a network namespace.
+POSTGRES_VIA=()
+
 # Prints the directory with the programs of the newest installed server. POSTGRES_BIN names another one.
 postgres_bin() {
     local initdb
@@ -23,7 +26,7 @@ postgres_run() (
     local bin as=()
     bin=$(postgres_bin) || die 'PostgreSQL is missing' 'apt-get install postgresql'
     [ "$(id -u)" -ne 0 ] || as=(setpriv --reuid postgres --regid postgres --clear-groups)
-    cd / && LC_ALL=C exec "${as[@]}" "$bin/$1" "${@:2}"
+    cd / && LC_ALL=C exec "${POSTGRES_VIA[@]}" "${as[@]}" "$bin/$1" "${@:2}"
 )
 
 # postgres_own FILE…: gives files to the owner of the clusters.

@@ -67,6 +67,29 @@ for stream in log jobs KV_config; do check "$stream has the same messages, seque
 check 'the key has its value' cmp <(on new kv get config a/b --raw) "$RUN/binary"
 check 'the object has its contents' cmp <(on new object get files '../up/ü.bin' --output -) "$RUN/binary"
 check 'the worker goes on with the next job' grep second <(on new stream pull jobs --count 1)
+
+# origins HOST OPTION…
+origins() { on "$1" stream get readings --json "${@:2}" | jq -c .origin; }
+collect() {
+    on hq stream create readings --at-sites --wait 60 && on hq stream put readings.home x &&
+        on press stream put readings.small x --header "Glocal-Origin=$FORGED" --site plant &&
+        on press stream put readings.largest --file "$RUN/largest" --site plant &&
+        eventually 30 on hq stream get readings 3 --raw >/dev/null
+}
+FORGED='1 1 readings@mill readings.other'
+head -c $((1024 * 1024)) /dev/urandom >"$RUN/largest"
+must 'a site joins' join_broker plant/b1 acme --site
+must 'with a client' join_agent acme/plant/press press
+must 'the home collects its messages' collect
+check 'they have the identity that they have at the site' same "$(origins hq --from 2)" "$(origins hq --site plant)"
+check 'with its name, time and sequence' same "$(origins hq --from 2 | jq -c '[.site, .time, .seq]')" \
+    "$(on hq stream get readings --json --site plant | jq -c '["plant", .time, .seq]')"
+must 'they are exported' on app export "$RUN/collected" --stream readings
+check 'the export shows the same' same "$(jq -c .origin "$RUN/collected/streams/readings.jsonl")" "$(origins hq)"
+check 'the import takes the largest one, too' on new import "$RUN/collected"
+check 'and keeps their identities' same_messages readings
+check 'a worker sees the same' same "$(on hq stream pull readings --count 3 --json | jq -c .origin)" "$(origins hq)"
+
 check 'the removal of a tenant points to the export' grep "'glocal export DIR'" <(on hq fabric remove tenant acme --yes 2>&1)
 
 if $IS_LARGE; then

@@ -76,7 +76,7 @@ must 'the controller starts' start_controller acme
 must 'a site joins' join_broker plant/b1 acme --site --mqtt-port "$(free_ports 1)"
 
 say '── the example of 0.8.0, and then the present one'
-on hq tenant example | sed -e 's/"500 MiB"/"800 MiB"/' -e '/^schedules/d' -e '/^unlisted/d' -e '/^# Each device/,$d' >"$FILE"
+on hq tenant example | sed -e 's/"500 MiB"/"800 MiB"/' -e '/^schedules/d' -e '/^unlisted/d' -e '/^sender/d' -e '/^# Each device/,$d' >"$FILE"
 check 'the apply warns of limits that exceed the quota' eventually 20 says 'limits exceed the quota.*queues of MQTT' hq tenant apply "$FILE" --wait
 check "'stream usage' shows the limit of the queues" says '^queued_bytes.0 B of 256 MiB' hq stream usage
 

@@ -44,6 +44,7 @@ readings_pass() { on thief pub readings.plant.press.x "$1" --class ctrl && has_h
 attack() {
     on hq pub orders.south.pump.x "secret-$1" --class ctrl
     on thief pub orders.south.pump.x "forged-$1" --class ctrl || true
+    on thief pub _INBOX.guessed "forged-reply-$1" --class ctrl || true
     on thief kv put config speed "forged-$1" --timeout 2s || true
     eventually 20 orders_pass "after-$1" && eventually 20 readings_pass "after-$1"
 }
@@ -108,6 +109,8 @@ must "the thief's own messages pass" attack confined
 check 'the thief gets no order for another site' has_not_heard loot secret-confined
 check 'its device does' eventually 10 has_heard orders secret-confined
 check 'the thief gives no order' has_not_heard orders forged-confined
+must 'the later messages of the thief have arrived' eventually 10 has_heard audit 'readings.*after-confined'
+check 'the thief answers no request that it has not received' has_not_heard audit forged-reply-confined
 check 'the thief changes no setting' speed_is 7
 check 'the thief cannot read the home' fails on thief stream get readings --site home --timeout 2s
 check 'the thief cannot purge the home' fails on thief stream purge readings --site home --yes --timeout 2s
@@ -131,6 +134,7 @@ must 'the tenant removes the key' on hq tenant apply "$FILE"
 must 'the thief tries again' attack open
 check 'without the key, the thief gets the order' eventually 10 has_heard loot secret-open
 check 'gives one' eventually 10 has_heard orders forged-open
+check 'forges a reply' eventually 10 has_heard audit forged-reply-open
 check 'changes the setting' speed_is forged-open
 check 'and purges the home' on thief stream purge readings --site home --yes
 

@@ -12,9 +12,10 @@ use glocal_enroll::with_proxy;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::context_store::{self, Store, new_options, saved_options};
+use super::failure::with_hint;
 use super::output::{complain, escape};
 use super::units::seconds;
-use super::{WithHint as _, spare, usage};
+use super::{spare, usage};
 
 /// Connection flags.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -174,7 +175,10 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
             connected = Client::connect(options.clone()).await;
         }
     }
-    let client = with_advice(&options, connected).await?;
+    let client = match connected {
+        Ok(client) => client,
+        Err(error) => return Err(advised(&options, error).await),
+    };
     if options.reconnect.enabled {
         // A command can outlast its certificate. The tasks end with the command's runtime.
         tokio::spawn(glocal_enroll::renew_when_refused(options.clone(), client.events()));
@@ -183,20 +187,13 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
     Ok(client)
 }
 
-/// Adds a hint for the user to the error of a connection.
-pub(crate) async fn with_advice(
-    options: &ConnectOptions,
-    connected: Result<Client, ConnectError>,
-) -> anyhow::Result<Client> {
-    let error = match connected {
-        Ok(client) => return Ok(client),
-        Err(error) => error,
-    };
+/// Returns the error of a connection with its next step.
+pub(crate) async fn advised(options: &ConnectOptions, error: ConnectError) -> anyhow::Error {
     let specific = advice_on_hosts(options, &error).await.or(advice_on_inspection(options, &error).await);
     let specific = specific.or_else(|| advice_on_names(options, &error)).or_else(|| advice_on_chain(options, &error));
     match specific.or_else(|| advice(&error).map(str::to_owned)) {
-        Some(text) => Err(error).hint(text),
-        None => Err(error.into()),
+        Some(text) => with_hint(error.into(), text),
+        None => error.into(),
     }
 }
 

@@ -65,6 +65,11 @@ pub(crate) fn hint_of(error: &anyhow::Error) -> Option<&str> {
     error.downcast_ref::<Failure>()?.hint.as_deref()
 }
 
+/// Returns true for an error of [`usage`].
+pub(crate) fn is_usage(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Failure>().is_some_and(|failure| failure.code == 2)
+}
+
 /// Replaces the hint of an error. `change` gets the present one, if there is any.
 pub(crate) fn rehint(error: anyhow::Error, change: impl FnOnce(Option<String>) -> Option<String>) -> anyhow::Error {
     match error.downcast::<Failure>() {

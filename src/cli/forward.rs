@@ -1,40 +1,26 @@
-//! `glocal forward`: moves the messages of a stream to another tenant, in any fabric. It is a client with two connections, each
-//! with its saved settings (*context*).
-//!
-//! The [`source`] pulls from a durable consumer, the [`route`] decides what crosses, and the [`target`] publishes it. Source and target
-//! work at the same time, with a bounded [`queue`] between them. A message is acknowledged only after the receiver's confirmation. The
-//! command stores nothing itself: the consumer has its position, and the receiver's stream recognises a repeated message by its id.
+//! `glocal forward`: its options, and the contexts and the terminal with which the crate `glocal-forward` runs.
 
-use std::pin::pin;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::pin::Pin;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use glocal_client::{ConnectError, ConnectOptions, Denied, StreamError};
 use glocal_core::name::{RawFilter, TenantId};
+use glocal_forward::{DatabaseUrl, Forward, Host, Prefix, Problem, Receiver, Wording};
+use glocal_node::config::StreamStore;
+use serde_json::Value;
 
-use self::consumer::Wanted;
-use self::end::End;
-use self::log::Log;
-use self::queue::Queue;
-use self::route::{Prefix, Route};
-use self::source::Source;
-use self::target::Target;
-use super::context_store::{self, Store};
+use super::connect::{advised, may_follow_rekey};
+use super::context_store::{self, Store, saved_options};
+use super::failure::{hint_of, is_usage, with_hint};
+use super::output::{Out, complain};
 use super::runtime::interrupted;
 use super::topic::{self, Topics};
-use super::{stream, usage};
-
-mod consumer;
-mod end;
-mod life;
-mod log;
-mod losses;
-mod queue;
-mod refusal;
-mod repeats;
-mod route;
-mod source;
-mod target;
+use super::{grants, renewal, spare, stream, usage};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -44,19 +30,33 @@ Examples:
   glocal forward --to partner --stream orders --prefix orders=acme.orders
                                                              'orders.new' arrives as 'acme.orders.new'
   glocal forward --to partner --stream orders --until-empty  ends when all messages have arrived
+  glocal forward --stream readings --to postgresql://glocal@db.example/plant \\
+    --database-ca ca.pem --database-password-file password   into the table glocal_messages
 
 The receiver needs a stream for the names. A message stays in your stream until the receiver has
 stored it. In a cut, or after a refusal, the command waits without a limit, and says for what. A
 message that is too large for the receiver becomes a dead letter: see 'glocal stream dead'.
 
+A database gets each message once, with the time of its first store. The command makes the table,
+and the view glocal_json. It waits while the database is away, full or read-only.
+
 The command renews both certificates, and uses the proxy of each context. Two copies may run at
 once. The package has a service: systemctl enable --now glocal-forward@NAME
 
-Exit codes: 0 stopped or done, 1 the consumer or a context cannot be used, 2 wrong usage. With
---until-empty also 1 if it was interrupted, has made a dead letter, or may have missed a message.";
+Exit codes: 0 stopped or done, 1 the consumer, a context or a file cannot be used, 2 wrong usage.
+With --until-empty also 1 if it was interrupted, has given a message up, or may have missed one.";
 
-/// Longest wait for open confirmations after a signal, and then for the broker to take the acknowledgements.
-const FAREWELL: Duration = Duration::from_secs(2);
+/// Shortest time between two questions to the controller while a broker refuses a certificate.
+const REKEY_PAUSE: Duration = Duration::from_secs(15);
+
+const FLAGS: Wording = Wording {
+    program: "forward",
+    url: "--to",
+    ca: "--database-ca",
+    password_file: "--database-password-file",
+    certificate: "--database-cert",
+    key_file: "--database-key",
+};
 
 /// Arguments of `glocal forward`.
 #[derive(Debug, clap::Args)]
@@ -69,14 +69,14 @@ pub(crate) struct Args {
     /// Context that reads the stream; the current one by default.
     #[arg(long, env = "GLOCAL_CONTEXT", value_name = "CONTEXT", value_parser = context_store::name)]
     from: Option<String>,
-    /// Context that publishes at the receiver; that of --from by default.
-    #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
-    to: Option<String>,
+    /// Context that publishes at the receiver, that of --from by default; or a database, as postgresql://ROLE@HOST/DATABASE.
+    #[arg(long, value_name = "CONTEXT|URL", value_parser = receiver)]
+    to: Option<To>,
     /// Tenant that receives the messages under its request grant; that of --to by default.
     #[arg(long, value_name = "TENANT", value_parser = TenantId::parse)]
     into: Option<TenantId>,
     /// Subjects to forward; repeat for more. The default is all of the stream.
-    #[arg(long, value_name = "FILTER", value_parser = route::filter)]
+    #[arg(long, value_name = "FILTER", value_parser = glocal_forward::filter)]
     filter: Vec<RawFilter>,
     /// Works as --filter, in the form of MQTT, such as 'readings/north/#'.
     #[arg(long, value_name = "TOPIC", value_parser = topic::filter)]
@@ -87,7 +87,7 @@ pub(crate) struct Args {
     /// Site that has the stream, or 'home'.
     #[arg(long, env = "GLOCAL_SITE", value_name = "SITE", value_parser = stream::site)]
     site: Option<String>,
-    /// Consumer that keeps the position; 'forward-' with the names of --to and --into by default.
+    /// Consumer that keeps the position; 'forward-' with the names of --to and --into by default, or 'forward-sql'.
     #[arg(long, value_name = "NAME", value_parser = stream::name)]
     consumer: Option<String>,
     /// Changes the consumer if it exists with other filters, or for another purpose. It keeps its position.
@@ -99,6 +99,33 @@ pub(crate) struct Args {
     /// Prints the events as JSON on standard output: one object per line.
     #[arg(long)]
     json: bool,
+    /// CA of the database's certificate, or that certificate itself. A database needs it: the connection always has TLS.
+    #[arg(long, value_name = "FILE", help_heading = "Database")]
+    database_ca: Option<PathBuf>,
+    /// File whose first line is the role's password. It must not be open to everybody.
+    #[arg(long, value_name = "FILE", help_heading = "Database")]
+    database_password_file: Option<PathBuf>,
+    /// Certificate for a database that demands one.
+    #[arg(long, value_name = "FILE", help_heading = "Database", requires = "database_key")]
+    database_cert: Option<PathBuf>,
+    /// Key of that certificate.
+    #[arg(long, value_name = "FILE", help_heading = "Database", requires = "database_cert")]
+    database_key: Option<PathBuf>,
+}
+
+/// Value of `--to`.
+#[derive(Clone, Debug)]
+enum To {
+    Context(String),
+    /// It is parsed later, because clap would print a wrong URL with its password.
+    Url(String),
+}
+
+/// The user's contexts and terminal.
+struct Terminal {
+    is_json: bool,
+    /// Last time at which each context has asked the controller for new keys.
+    asked: RefCell<BTreeMap<String, Instant>>,
 }
 
 /// Runs the command.
@@ -106,88 +133,146 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     // With one thread, the two connections pass messages on without waking each other.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
-    let result = runtime.block_on(Box::pin(forward(args)));
+    let terminal = Terminal { is_json: args.json, asked: RefCell::default() };
+    let result = runtime.block_on(Box::pin(args.into_forward()?.run(&terminal, interrupted())));
     runtime.shutdown_background();
-    result
+    Ok(if result.map_err(error_of)? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn forward(mut args: Args) -> anyhow::Result<ExitCode> {
-    let log = Log::new(args.json);
-    let (from, to) = ends(&args, &log)?;
-    let mistaken = log.warn_of_topics(&args.filter);
-    args.filter.extend(std::mem::take(&mut args.topic).into_iter().flat_map(|Topics(filters)| filters));
-    let wanted = Wanted { mistaken, ..wanted(&args, &to) };
-    let route = Route { stream: args.stream, filters: args.filter, prefix: args.prefix };
-    let queue = Queue::default();
-    let mut source = Source::new(&from, &to, &route, wanted, &queue, &log);
-    let mut target = Target::new(&to, &queue, &log);
+fn receiver(text: &str) -> Result<To, String> {
+    // No context has these characters, and all forms in which drivers name a database have one.
+    if text.contains([':', '=']) { Ok(To::Url(text.to_owned())) } else { context_store::name(text).map(To::Context) }
+}
 
-    let mut is_unfinished = false;
-    let mut sending = pin!(target.run());
-    let result = tokio::select! {
-        result = source.run(args.until_empty) => result,
-        () = interrupted() => {
-            is_unfinished = true;
-            Ok(())
+impl Args {
+    fn into_forward(self) -> anyhow::Result<Forward> {
+        let no_context = || usage("no current context is set", "name the context that reads the stream with --from");
+        // The name is read once, so that a later 'glocal context use' does not change what crosses.
+        let from = match &self.from {
+            Some(name) => name.clone(),
+            None => Store::open()?.current()?.ok_or_else(no_context)?,
+        };
+        let receiver = match &self.to {
+            Some(To::Url(url)) => self.database(url)?,
+            Some(To::Context(context)) => self.tenant(&from, Some(context))?,
+            None => self.tenant(&from, None)?,
+        };
+        Ok(Forward {
+            from,
+            stream: self.stream,
+            site: self.site,
+            filters: self.filter,
+            topics: self.topic.into_iter().flat_map(|Topics(filters)| filters).collect(),
+            receiver,
+            consumer: self.consumer,
+            may_update: self.update,
+            until_empty: self.until_empty,
+        })
+    }
+
+    fn tenant(&self, from: &str, context: Option<&str>) -> anyhow::Result<Receiver> {
+        if [&self.database_ca, &self.database_password_file, &self.database_cert].iter().any(|file| file.is_some()) {
+            return Err(usage("the receiver is no database", "write --to postgresql://ROLE@HOST:PORT/DATABASE"));
         }
-        never = &mut sending => match never {},
-        never = log.show_progress() => match never {},
-    };
-    tokio::select! {
-        _ = tokio::time::timeout(FAREWELL, queue.emptied()) => {}
-        never = &mut sending => match never {},
+        if self.from.is_none() && self.into.is_none() && context == Some(from) {
+            return Err(usage(
+                format!("the receiver '{from}' is also the current context, which would read the stream"),
+                "name the context that reads the stream with --from",
+            ));
+        }
+        Ok(Receiver::Tenant {
+            context: context.map(str::to_owned),
+            into: self.into.clone(),
+            prefix: self.prefix.clone(),
+        })
     }
-    tokio::join!(from.leave(FAREWELL), to.leave(FAREWELL));
-    result?;
-    log.stopped(queue.len());
-    let has_failed = args.until_empty && (is_unfinished || log.has_losses());
-    Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+
+    fn database(&self, url: &str) -> anyhow::Result<Receiver> {
+        let url = DatabaseUrl::parse_with(url, &FLAGS)
+            .map_err(|error| usage(format!("the URL of --to {error}"), "'glocal forward --help' has an example"))?;
+        if self.into.is_some() || self.prefix.is_some() {
+            return Err(usage("--into and --prefix are for a tenant", "a database gets the messages unchanged"));
+        }
+        let ca = self.database_ca.clone().ok_or_else(|| {
+            let hint = "name the file with the CA of its certificate; for Debian's own server on this machine, that is \
+                        /etc/ssl/certs/ssl-cert-snakeoil.pem";
+            usage("a database needs --database-ca, because the connection always has TLS", hint)
+        })?;
+        let files = StreamStore {
+            url,
+            ca,
+            password_file: self.database_password_file.clone(),
+            client_certificate: self.database_cert.clone(),
+            client_key_file: self.database_key.clone(),
+        };
+        Ok(Receiver::Database(glocal_node::streams::database_with(files, &FLAGS)))
+    }
 }
 
-/// Returns both ends, and begins to renew their certificates.
-fn ends<'l>(args: &Args, log: &'l Log) -> anyhow::Result<(End<'l>, End<'l>)> {
-    let no_context = || usage("no current context is set", "name the context that reads the stream with --from");
-    // The name is read once, so that a later 'glocal context use' does not change what crosses.
-    let own = match &args.from {
-        Some(name) => name.clone(),
-        None => Store::open()?.current()?.ok_or_else(no_context)?,
-    };
-    let other = args.to.as_ref().unwrap_or(&own);
-    if args.from.is_none() && args.into.is_none() && *other == own {
-        return Err(usage(
-            format!("the receiver '{own}' is also the current context, which would read the stream"),
-            "name the context that reads the stream with --from",
-        ));
+impl Terminal {
+    /// Fetches the new keys of the fabric, if it has any. A later attempt to connect reads them.
+    fn follow_rekey(&self, context: &str, options: &ConnectOptions) {
+        if self.asked.borrow().get(context).is_some_and(|asked| asked.elapsed() < REKEY_PAUSE) {
+            return;
+        }
+        self.asked.borrow_mut().insert(context.to_owned(), Instant::now());
+        let options = options.clone();
+        tokio::spawn(async move { renewal::after_rekey(&options).await });
     }
-    let from = End::source(&own, log)?;
-    let to = End::receiver(other, args.into.clone(), log)?;
-    if args.prefix.is_none() && from.place().is_same(&to.place()) {
-        return Err(usage(
-            format!("the receiver is the stream's own tenant, {}", from.place().tenant),
-            "check --from, --to and --into; within a tenant, 'glocal stream create --source' copies a stream",
-        ));
-    }
-    from.keep_renewed()?;
-    if *other != own {
-        to.keep_renewed()?;
-    }
-    Ok((from, to))
 }
 
-fn wanted(args: &Args, to: &End<'_>) -> Wanted {
-    let parts = [Some("forward"), args.to.as_deref(), args.into.as_ref().map(TenantId::as_str)];
-    let default_name = parts.into_iter().flatten().collect::<Vec<_>>().join("-");
-    let renaming = args.prefix.as_ref().map(|prefix| format!(" with the prefix {prefix}")).unwrap_or_default();
-    Wanted {
-        stream: args.stream.clone(),
-        site: args.site.clone(),
-        name: args.consumer.clone().unwrap_or(default_name),
-        is_named: args.consumer.is_some(),
-        prefix: args.prefix.clone(),
-        used_in: None,
-        mistaken: None,
-        filters: args.filter.iter().map(|filter| filter.as_str().to_owned()).collect(),
-        purpose: format!("forwards to tenant {}{renaming}", to.place().tenant),
-        may_update: args.update,
+impl Host for Terminal {
+    fn options(&self, context: &str) -> Result<ConnectOptions, Problem> {
+        let options = Store::open().and_then(|store| saved_options(context, store.load(context)?));
+        options.map(|options| spare::select(options, true)).map_err(|error| problem_of(&error))
+    }
+
+    fn keep_renewed(&self, options: ConnectOptions) {
+        tokio::spawn(glocal_enroll::keep_renewed(options));
+    }
+
+    fn after_refusal<'h>(
+        &'h self,
+        context: &'h str,
+        options: &'h ConnectOptions,
+        error: ConnectError,
+    ) -> Pin<Box<dyn Future<Output = Problem> + 'h>> {
+        if may_follow_rekey(&error) {
+            self.follow_rekey(context, options);
+        }
+        Box::pin(async move { problem_of(&advised(options, error).await) })
+    }
+
+    fn advice_on_store(&self, error: &StreamError) -> Option<&'static str> {
+        stream::advice(error)
+    }
+
+    fn advice_on_grant(&self, subject: &str, denied: &Denied) -> Option<String> {
+        grants::after_refusal(subject, denied)
+    }
+
+    fn tell(&self, kind: &str, line: &str, event: &Value) {
+        if self.is_json {
+            let mut out = Out::new();
+            // The messages matter more than a reader of the events that has gone.
+            let _ = out.json(event).and_then(|()| out.flush());
+            return;
+        }
+        complain(kind, line);
+        if let Some(hint) = event.get("hint").and_then(Value::as_str) {
+            complain("hint", hint);
+        }
+    }
+}
+
+fn problem_of(error: &anyhow::Error) -> Problem {
+    Problem { cause: format!("{error:#}"), hint: hint_of(error).map(str::to_owned), is_usage: is_usage(error) }
+}
+
+fn error_of(problem: Problem) -> anyhow::Error {
+    match problem.hint {
+        Some(hint) if problem.is_usage => usage(problem.cause, hint),
+        Some(hint) => with_hint(anyhow::anyhow!(problem.cause), hint),
+        None => anyhow::anyhow!(problem.cause),
     }
 }

@@ -130,7 +130,7 @@ enum Command {
     Start(start::Args),
     /// Stops the broker of this machine.
     Stop(stop::Args),
-    /// Renews the certificates of your contexts.
+    /// Renews the certificates of your contexts, or of a device's folder.
     Renew(renew::Args),
     /// Enrols the devices of a list into a folder each, and renews them.
     #[command(alias = "enroll")]
@@ -173,7 +173,7 @@ enum Command {
     Kv(kv::Args),
     /// Stores and reads files of any size.
     Object(object::Args),
-    /// Sends the messages of a stream to another organisation.
+    /// Sends the messages of a stream to another organisation, or into PostgreSQL.
     Forward(forward::Args),
     /// Writes your tenant's streams and buckets into files that other programs can read.
     #[command(after_help = archive::EXPORT_EXAMPLES)]
@@ -419,6 +419,7 @@ mod tests {
             "glocal context add dev --server h:1 --root r --cert c --key k --use",
             "glocal context validate --connect",
             "glocal forward --from own --to partner --stream orders --prefix orders=acme.orders",
+            "glocal forward --stream readings --to postgresql://glocal@db/plant --database-ca ca.pem",
             "glocal forward --into beta --stream readings --filter readings.beta.> --site plant --until-empty",
             "glocal tenant show --json --timeout 3",
             "glocal tenant apply rules.toml --server h:1",

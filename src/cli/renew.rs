@@ -1,15 +1,19 @@
-//! `glocal renew`: renews the client certificates of saved connections (*contexts*).
+//! `glocal renew`: renews the client certificates of saved connections (*contexts*), and of the folders of devices.
 
+use std::fmt;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use glocal_client::ConnectOptions;
 use glocal_enroll::{Chain, Controller, Renewal, keep_renewed, renew, renew_if_needed};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
 use super::context_store::{self, Store, saved_options};
-use super::join::keys::Keys;
-use super::output::{Out, complain, note};
+use super::enrol::{device_options, update_forms};
+use super::join::keys::{CERTIFICATE, KEY, Keys, ROOT};
+use super::output::{Out, complain, escape, note};
 use super::renewal::EARLY_PATIENCE;
 use super::retry::when_ready;
 use super::runtime::{block_on, interrupted};
@@ -20,7 +24,9 @@ Examples:
   glocal renew                  renews the certificates of all your contexts that are due
   glocal renew --watch          keeps running, and renews each in time
   glocal renew press --force    renews one now
+  glocal renew --folder press-7 renews the folder of a device
 
+Without a name or --folder, the command also renews the current directory, if that is a folder from 'glocal enrol'.
 A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its end. Key and names stay.
 After 'glocal fabric rekey', it is renewed early, and root.pem follows the fabric's root.
 A context from 'glocal join' also gets the current brokers of its region.
@@ -38,58 +44,139 @@ pub(crate) struct Args {
     /// Contexts to renew; all by default.
     #[arg(value_name = "CONTEXT", value_parser = context_store::name)]
     names: Vec<String>,
+    /// Folder of a device to renew, with root.pem, agent.pem and agent.key; repeat for more.
+    #[arg(long, value_name = "DIR")]
+    folder: Vec<PathBuf>,
     /// Keeps running, and renews each certificate when it is due.
     #[arg(long)]
     watch: bool,
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
-    /// Prints one JSON object per context.
+    /// Prints one JSON object per context or folder.
     #[arg(long)]
     json: bool,
 }
 
+/// Owner of a certificate.
+enum Holder {
+    Context(String),
+    /// The folder of a device, as `glocal enrol` makes it.
+    Folder(PathBuf),
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Context(name) => f.write_str(name),
+            Self::Folder(path) => f.write_str(&escape(path.as_os_str().as_encoded_bytes())),
+        }
+    }
+}
+
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let store = Store::open()?;
-    let names = || if args.names.is_empty() { store.names() } else { Ok(args.names.clone()) };
-    if names()?.is_empty() && !args.watch {
-        return Err(usage("there is no context", "'glocal join TOKEN' makes one"));
+    let holders = args.holders()?;
+    if holders.is_empty() && !args.watch {
+        let hint =
+            "'glocal join TOKEN' makes one; for a device of 'glocal enrol', run this in its folder, or give --folder";
+        return Err(usage("there is no context", hint));
     }
     block_on(async {
         let mut out = Out::new();
         let mut has_failed = false;
-        for name in names()? {
-            let result = renew_one(&store, &name, args.force).await;
-            let is_demanded = args.force && !args.names.is_empty();
+        for holder in holders {
+            let result = match &holder {
+                Holder::Context(name) => renew_context(name, args.force).await,
+                Holder::Folder(path) => renew_folder(path, args.force).await,
+            };
+            let is_demanded = args.force && args.is_selective();
             has_failed |= result.is_err() || (is_demanded && matches!(result, Ok(Renewal::NotRenewable)));
-            show(&mut out, &name, &result, args.json)?;
+            show(&mut out, &holder, &result, args.json)?;
         }
         if args.watch {
             note("watching; Ctrl-C ends this");
             tokio::select! {
                 () = interrupted() => return Ok(ExitCode::SUCCESS),
-                error = watch(&store, names) => return error,
+                error = watch(&args) => return error,
             }
         }
         Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     })
 }
 
-async fn watch(store: &Store, names: impl Fn() -> anyhow::Result<Vec<String>>) -> anyhow::Result<ExitCode> {
+impl Args {
+    fn is_selective(&self) -> bool {
+        !self.names.is_empty() || !self.folder.is_empty()
+    }
+
+    fn holders(&self) -> anyhow::Result<Vec<Holder>> {
+        let (names, folders) = if self.is_selective() {
+            (self.names.clone(), self.folder.clone())
+        } else {
+            let store = Store::open()?;
+            let names = store.names()?;
+            let here = folder_here(&store, &names);
+            (names, Vec::from_iter(here))
+        };
+        Ok(names.into_iter().map(Holder::Context).chain(folders.into_iter().map(Holder::Folder)).collect())
+    }
+}
+
+/// Returns the current directory, if it has the files of a device, and they belong to none of these contexts.
+fn folder_here(store: &Store, names: &[String]) -> Option<PathBuf> {
+    let here = std::env::current_dir().ok()?;
+    let certificate = here.join(CERTIFICATE).canonicalize().ok()?;
+    let certificate_of = |name: &String| store.load(name).ok()?.cert?.canonicalize().ok();
+    let is_of_context = names.iter().filter_map(certificate_of).any(|other| other == certificate);
+    let is_complete = [ROOT, KEY].iter().all(|name| here.join(name).exists());
+    (is_complete && !is_of_context).then_some(here)
+}
+
+async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
     loop {
         let mut tasks = tokio::task::JoinSet::new();
-        for name in names()? {
-            if let Ok(options) = store.load(&name).and_then(|saved| saved_options(&name, saved)) {
-                tasks.spawn(keep_renewed(spare::select(options, true)));
-            }
+        for holder in args.holders()? {
+            let options = match &holder {
+                Holder::Context(name) => options_of(name).ok().map(|options| spare::select(options, true)),
+                Holder::Folder(path) => {
+                    if let Err(error) = update_forms(path) {
+                        complain("warning", &format!("{holder}: {error:#}"));
+                    }
+                    Some(device_options(path))
+                }
+            };
+            options.map(|options| tasks.spawn(keep_renewed(options)));
         }
         tokio::time::sleep(NEW_CONTEXTS).await;
     }
 }
 
-async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Renewal> {
-    let saved = saved_options(name, store.load(name)?)?;
+fn options_of(name: &str) -> anyhow::Result<ConnectOptions> {
+    saved_options(name, Store::open()?.load(name)?)
+}
+
+async fn renew_folder(path: &Path, force: bool) -> anyhow::Result<Renewal> {
+    let options = device_options(path);
+    // Otherwise a lost key would show only when the renewal is due.
+    options.tls()?;
+    let renewal = renew_when_ready(&options, force).await?;
+    update_forms(path)?;
+    Ok(renewal)
+}
+
+async fn renew_when_ready(options: &ConnectOptions, force: bool) -> anyhow::Result<Renewal> {
+    let attempt = || async {
+        match renew_if_needed(options).await? {
+            Renewal::NotDue(_) | Renewal::Waiting(_) if force => renew(options).await.map(Renewal::Renewed),
+            other => Ok(other),
+        }
+    };
+    when_ready(attempt).await
+}
+
+async fn renew_context(name: &str, force: bool) -> anyhow::Result<Renewal> {
+    let saved = options_of(name)?;
     let options = spare::select(saved.clone(), force);
     if let Some((original, copy)) =
         spare::file_of(&saved).zip(spare::file_of(&options)).filter(|(one, other)| one != other)
@@ -102,13 +189,7 @@ async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Ren
             ),
         );
     }
-    let attempt = || async {
-        match renew_if_needed(&options).await? {
-            Renewal::NotDue(_) | Renewal::Waiting(_) if force => renew(&options).await.map(Renewal::Renewed),
-            other => Ok(other),
-        }
-    };
-    let renewal = when_ready(attempt).await?;
+    let renewal = renew_when_ready(&options, force).await?;
     // The certificate is valid, so a controller that is down is no failure.
     if let Ok(controller) = Controller::of(&options)
         && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_PATIENCE, controller.brokers()).await
@@ -119,7 +200,7 @@ async fn renew_one(store: &Store, name: &str, force: bool) -> anyhow::Result<Ren
     Ok(renewal)
 }
 
-fn show(out: &mut Out, name: &str, result: &anyhow::Result<Renewal>, json: bool) -> anyhow::Result<()> {
+fn show(out: &mut Out, name: &Holder, result: &anyhow::Result<Renewal>, json: bool) -> anyhow::Result<()> {
     let (state, chain) = match result {
         Ok(Renewal::Renewed(chain)) => ("renewed", Some(chain)),
         Ok(Renewal::NotDue(chain)) => ("not due", Some(chain)),
@@ -138,7 +219,11 @@ fn show(out: &mut Out, name: &str, result: &anyhow::Result<Renewal>, json: bool)
     let error = result.as_ref().err().map(|error| format!("{error:#}"));
     if json {
         let [expires, due] = [Chain::ends, Chain::due].map(|time| chain.map(|chain| date(time(chain))));
-        out.json(&json!({"context": name, "result": state, "expires": expires, "due": due, "error": error}))?;
+        let (key, holder) = match name {
+            Holder::Context(name) => ("context", name.clone()),
+            Holder::Folder(path) => ("folder", path.display().to_string()),
+        };
+        out.json(&json!({key: holder, "result": state, "expires": expires, "due": due, "error": error}))?;
     } else if let Some(error) = error {
         complain("error", &format!("{name}: {error}"));
     } else if let Some(chain) = chain {

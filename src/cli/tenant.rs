@@ -32,6 +32,7 @@ mod change;
 mod confinement;
 mod declared;
 mod desk;
+mod purposes;
 mod requests;
 mod room;
 mod safeguard;
@@ -48,7 +49,10 @@ Examples:
 The file has streams ([[stream]]), buckets ([[bucket]]) and consumers ([[consumer]]), with the flags of
 their commands as keys. It also has rules for your clients ([[rule]]), grants to other tenants ([[grant]]),
 revocations ([[revocation]]), 'unlisted' and 'owner_only_replies', as in the plan of the fabric. For these,
-you need the certificate of a client that the plan lists under 'administrators' of its tenant.";
+you need the certificate of a client that the plan lists under 'administrators' of its tenant.
+
+In place of a filter, a rule can name a 'stream' with a 'consumer', or a 'bucket'. It then gives all that
+a program needs to read or write there.";
 
 /// Maximum time for each answer to a revocation.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -171,7 +175,12 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
         home.client.close().await;
         let held = cautions::explain_lock_out(&options, common.timeout, held).await?;
         let tables = streams::render(&held);
-        let parsed: toml::Table = tables.parse()?;
+        let mut parsed: toml::Table = tables.parse()?;
+        // In JSON, `deliveries` is a number, or absent.
+        let consumers = parsed.get_mut("consumer").and_then(toml::Value::as_array_mut);
+        for consumer in consumers.into_iter().flatten().filter_map(toml::Value::as_table_mut) {
+            consumer.retain(|key, value| key != "deliveries" || value.is_integer());
+        }
         for (key, table) in [("streams", "stream"), ("buckets", "bucket"), ("consumers", "consumer")] {
             let entries = parsed.get(table).map_or_else(|| json!([]), |entries| json!(entries));
             value.as_object_mut().map(|value| value.insert(key.to_owned(), entries));

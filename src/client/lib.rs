@@ -58,6 +58,7 @@ mod mqtt;
 mod nats;
 mod notices;
 mod options;
+mod origin;
 mod outbox;
 mod publish;
 mod race;
@@ -91,6 +92,7 @@ pub use mqtt::MqttLink;
 #[doc(hidden)]
 pub use nats::NatsSession;
 pub use options::{Buffering, ConnectOptions, Identity, Overflow, PemSource, Reconnect, Timeouts, retired_roots_file};
+pub use origin::Origin;
 #[doc(hidden)]
 pub use race::dial_host;
 pub use request::Replies;

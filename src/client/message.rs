@@ -139,7 +139,14 @@ impl Message {
     /// Returns the headers.
     #[must_use]
     pub fn headers(&self) -> Headers {
-        Headers::decode(self.delivery.part(self.delivery.headers_at..self.delivery.payload_at))
+        Headers::decode(self.header_block())
+    }
+
+    /// Returns the headers as they have arrived, from the line `NATS/1.0` to the empty line. It is empty if there are none.
+    /// [`Self::headers`] leaves out malformed lines, and replaces what is not UTF-8.
+    #[must_use]
+    pub fn header_block(&self) -> &[u8] {
+        self.delivery.part(self.delivery.headers_at..self.delivery.payload_at)
     }
 
     /// Returns the code and text of the status in the first line of the headers, such as `404 No Messages`.

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::error::{RequestError, StreamError};
+use crate::origin::{Origin, unix_ns};
 use crate::streams::Streams;
 use crate::streams::parse_time;
 
@@ -28,6 +29,8 @@ pub struct StoredMessage {
     pub headers: Headers,
     /// The payload.
     pub payload: Bytes,
+    /// Place and time of its first store.
+    pub origin: Origin,
 }
 
 /// One answer to `STREAM.MSG.GET`. Headers and payload are in base64.
@@ -80,13 +83,11 @@ impl Streams {
                 return Err(StreamError::Malformed);
             }
         }
-        Ok(StoredMessage {
-            seq: part.seq,
-            time: parse_time(&part.time)?,
-            subject: part.subject,
-            headers: Headers::decode(&headers),
-            payload: payload.into(),
-        })
+        let Part { seq, subject, time, .. } = part;
+        let time = parse_time(&time)?;
+        let headers = Headers::decode(&headers);
+        let origin = Origin::of(&headers, &Origin::new(stream, &subject, seq, unix_ns(time), self.site_name()));
+        Ok(StoredMessage { seq, subject, time, headers, payload: payload.into(), origin })
     }
 
     /// Returns the sequence and the time of a message, without its contents.

@@ -9,13 +9,14 @@ use std::time::Duration;
 use glocal_core::home::{ACKS_HEADER, CHANGES_HEADER, EXPECTED_SITE_HEADER};
 use glocal_core::jetstream::{ApiError, StatusLine};
 use glocal_core::name::{Class, SiteName};
+use glocal_core::origin::{self, Stamp};
 use glocal_core::site::{api_prefix, is_of_bucket};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::pages::Pages;
 use crate::error::{RequestError, StreamError};
-use crate::{Client, Message, Publish, Replies};
+use crate::{Client, Message, Origin, Publish, Replies};
 
 /// Defines methods that set the fields of the same names, for a builder.
 macro_rules! setters {
@@ -371,6 +372,14 @@ impl Pulled {
         Some(Lease::parse(self.message.reply()?)?.stored_ns)
     }
 
+    /// Returns the place and time at which the message was first stored. It is `None` only for a malformed reply subject.
+    #[must_use]
+    pub fn origin(&self) -> Option<Origin> {
+        let Lease { store, stream, seq, stored_ns, .. } = Lease::parse(self.message.reply()?)?;
+        let own = Stamp { ns: stored_ns, seq, stream, store, subject: self.message.subject() };
+        Some(Origin::among(|| origin::lines(self.message.header_block()), own))
+    }
+
     /// Returns the number of this delivery among all of its consumer.
     #[must_use]
     pub fn delivery(&self) -> Option<u64> {
@@ -441,8 +450,11 @@ fn parse(message: &Message) -> Result<Value, StreamError> {
     Err(StreamError::refused(ApiError { code, err_code, description }))
 }
 
-/// Numbers in the reply subject of a delivery.
-pub(crate) struct Lease {
+/// Parts of the reply subject of a delivery.
+pub(crate) struct Lease<'a> {
+    /// Name of the site, or `home`.
+    store: &'a str,
+    stream: &'a str,
     deliveries: u32,
     seq: u64,
     /// Number of the delivery among all of its consumer.
@@ -451,17 +463,19 @@ pub(crate) struct Lease {
     pub(crate) pending: u64,
 }
 
-impl Lease {
+impl<'a> Lease<'a> {
     /// Parses `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery>.<time>.<pending>`. The long form of a site has
     /// its name and an account before the stream, and may have more tokens at the end.
-    pub(crate) fn parse(reply: &str) -> Option<Self> {
+    pub(crate) fn parse(reply: &'a str) -> Option<Self> {
         const SHORT_TOKENS: usize = 7;
-        let tokens = reply.strip_prefix("$JS.ACK.")?.split('.');
-        let names = if tokens.clone().count() > SHORT_TOKENS { 4 } else { 2 };
-        let mut numbers = tokens.skip(names).map(str::parse::<u64>);
+        let mut tokens = reply.strip_prefix("$JS.ACK.")?.split('.');
+        let is_long = tokens.clone().count() > SHORT_TOKENS;
+        let store = if is_long { tokens.next()? } else { SiteName::HOME };
+        let stream = tokens.nth(usize::from(is_long))?;
+        let mut numbers = tokens.skip(1).map(str::parse::<u64>);
         let mut next = || numbers.next()?.ok();
         let deliveries = next()?.try_into().ok()?;
-        Some(Self { deliveries, seq: next()?, delivery: next()?, stored_ns: next()?, pending: next()? })
+        Some(Self { store, stream, deliveries, seq: next()?, delivery: next()?, stored_ns: next()?, pending: next()? })
     }
 }
 
@@ -477,7 +491,8 @@ mod tests {
     #[test]
     fn both_forms_of_a_reply_subject_give_the_same_numbers() {
         for reply in ["$JS.ACK.9.8.1.2.3.4.5", "$JS.ACK.plant._.9.8.1.2.3.4.5", "$JS.ACK.plant._.9.8.1.2.3.4.5.x"] {
-            let Lease { deliveries, seq, delivery, stored_ns, pending } = Lease::parse(reply).unwrap();
+            let Lease { store, stream, deliveries, seq, delivery, stored_ns, pending } = Lease::parse(reply).unwrap();
+            assert_eq!((store, stream), (if reply.contains("plant") { "plant" } else { "home" }, "9"));
             assert_eq!((deliveries, seq, delivery, stored_ns, pending), (1, 2, 3, 4, 5), "{reply}");
         }
         for reply in ["$JS.ACK.s.c.1.2", "$JS.ACK.x.s.c.1.2.3.4.5", "_INBOX.s.c.1.2.3.4.5"] {

@@ -65,6 +65,9 @@ pub const PATH_HEADER: &str = "Glocal-Path";
 /// Header of a copied message with its stream and sequence at the origin. Stores remove it from the publishes of clients.
 pub const SOURCE_HEADER: &str = "Nats-Stream-Source";
 
+/// First header of a dead letter, with the subject of the message in it.
+pub const DEAD_SUBJECT_HEADER: &str = "Glocal-Dead-Subject";
+
 /// Returns the part of a window that a delivery takes. `bytes` is the size of its subject, reply subject, headers and payload.
 #[must_use]
 pub const fn window_bytes(bytes: u64) -> u64 {
@@ -91,6 +94,18 @@ pub fn is_request(name: &str) -> bool {
 #[must_use]
 pub fn is_of_broker(name: RawName<'_>) -> bool {
     matches!(&*home_form(name.as_str()), CREDIT_SUBJECT | LISTEN_SUBJECT | LEAVE_SUBJECT)
+}
+
+/// Explains why a filter misses a subject, if one of the two is the other with `.>`. In MQTT, `a/#` also matches `a`, so users expect that.
+#[must_use]
+pub fn explain_miss(filter: &str, subject: &str) -> Option<String> {
+    if filter.strip_suffix(".>") == Some(subject) {
+        Some(format!("'{filter}' matches only the names below '{subject}', and not '{subject}' itself"))
+    } else if subject.strip_suffix(".>") == Some(filter) {
+        Some(format!("'{filter}' does not match the names below it, which are '{subject}'"))
+    } else {
+        None
+    }
 }
 
 /// Returns true if a stream could store a name.

@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
 //! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`call`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
+//! | [`origin`] | the place and time at which a copied message was first stored |
 //! | [`outcome`] | the meaning of each refusal and drop for the operator |
 //! | [`quota`] | shares of rate, memory and processor time |
 //! | [`access`], [`sender`] | principals, the signed bundle, and rules about names |
@@ -46,6 +47,7 @@ pub mod listener;
 pub mod mesh;
 pub mod mqtt;
 pub mod name;
+pub mod origin;
 pub mod outcome;
 pub mod policy;
 pub mod queue;

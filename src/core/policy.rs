@@ -369,6 +369,7 @@ impl Policy {
                 match section.check_rules(principal, names.is_write(), |filter| names.are_in(filter)) {
                     // An agent needs no allow rule to ask why its allow rules refuse a name.
                     Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => {}
+                    Err(Deny::NotInAllowList) if names.are_for_answers(&section, principal) => {}
                     checked => checked?,
                 }
                 Rule::Own
@@ -430,6 +431,11 @@ impl<'n> Names<'n> {
     /// Returns true if an MQTT session subscribes to its own name.
     fn are_of_session(self) -> bool {
         matches!(self, Self::Read(_, filter) if is_session_name(filter.as_str()))
+    }
+
+    /// Returns true if a client subscribes to an inbox that its library has made up, and may get its own answers there.
+    fn are_for_answers(self, section: &Section, principal: &Principal) -> bool {
+        matches!(self, Self::Read(_, filter) if section.may_await_answers(principal, filter))
     }
 
     fn raw(self) -> &'n str {

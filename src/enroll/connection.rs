@@ -25,11 +25,13 @@ pub(crate) struct Answer {
     pub(crate) date: Option<UnixTime>,
 }
 
+type Driver = http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>;
+
 #[derive(Debug)]
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     /// Reads and writes while it is polled. It is `None` after its end.
-    driver: Option<Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>>>,
+    driver: Option<Box<Driver>>,
     opened: Instant,
     used: Instant,
 }

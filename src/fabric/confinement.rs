@@ -59,7 +59,22 @@ pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId])
 
 fn is_shared_right(rule: &AgentRule) -> bool {
     let is_by_region = rule.region.is_some() || rule.filter.tokens().any(|token| token == "{region}");
-    rule.write && !rule.deny && !rule.is_closing() && !is_by_region
+    rule.write && !rule.deny && !rule.is_closing() && !is_by_region && !rule.is_for_replies() && !only_reads(rule)
+}
+
+/// Returns true for a rule about requests that only read a stream, or that watch a bucket.
+fn only_reads(rule: &AgentRule) -> bool {
+    let is_bucket = |stream: &str| stream.starts_with("KV_") || stream.starts_with("OBJ_");
+    match rule.filter.tokens().collect::<Vec<_>>().as_slice() {
+        ["$JS", "API", "INFO"]
+        | ["$JS", "API", "STREAM", "NAMES" | "INFO", ..]
+        | ["$JS", "API", "STREAM", "MSG", "GET", ..]
+        | ["$JS", "API", "DIRECT", "GET", ..] => true,
+        ["$JS", "API", "CONSUMER", "CREATE" | "INFO" | "DELETE", stream, ..]
+        | ["$JS", "API", "CONSUMER", "MSG", "NEXT", stream, ..]
+        | ["$JS", "FC", stream, ..] => is_bucket(stream),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

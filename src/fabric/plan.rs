@@ -27,6 +27,7 @@ mod omitted;
 mod parse;
 mod part;
 mod public;
+mod purpose;
 mod reach;
 mod rules;
 mod sealed;
@@ -45,6 +46,7 @@ pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{PartFile, parse_part, parse_tenant_file, render_part};
 pub use public::PublicAddresses;
+pub use purpose::{Purpose, Target};
 pub use values::{loopback, without_final_dot};
 
 /// Default validity of leaves, in days.

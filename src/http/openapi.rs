@@ -64,6 +64,7 @@ const NAMES: [(&str, &str, &str); 8] = [
     shapes::PublishResult,
     shapes::Delivery,
     shapes::StoredMessage,
+    shapes::Origin,
     shapes::Event,
     shapes::Ack,
     shapes::AckResult,

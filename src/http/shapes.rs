@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, Confirmed, ObjectInfo, Publish, Source};
+use glocal_core::name::SiteName;
 use glocal_core::text::hex;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -76,6 +77,21 @@ pub(crate) struct Delivery {
     pub(crate) data: String,
     /// Name of this delivery, for `/v1/acks` and `Glocal-Acks`.
     pub(crate) ack: String,
+    pub(crate) origin: Origin,
+}
+
+/// Place and time at which a message was first stored. They stay the same in its copies.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Origin {
+    /// Identity of the message, also after a restore. It consists of time, sequence, stream and subject.
+    id: String,
+    stream: String,
+    subject: String,
+    seq: u64,
+    /// Time in the form of RFC 3339, with nanoseconds.
+    time: String,
+    /// Name of the site, or `home`.
+    site: String,
 }
 
 /// Message in a stream.
@@ -88,6 +104,7 @@ pub(crate) struct StoredMessage {
     pub(crate) headers: BTreeMap<String, String>,
     /// Payload in base64.
     pub(crate) data: String,
+    pub(crate) origin: Origin,
 }
 
 /// Data of an event of a subscription.
@@ -312,6 +329,20 @@ impl From<glocal_client::StoredMessage> for StoredMessage {
             headers: headers::to_json(&message.headers),
             data: base64(&message.payload),
             subject: message.subject,
+            origin: message.origin.into(),
+        }
+    }
+}
+
+impl From<glocal_client::Origin> for Origin {
+    fn from(origin: glocal_client::Origin) -> Self {
+        Self {
+            id: origin.id(),
+            time: time_text(origin.time()),
+            stream: origin.stream,
+            subject: origin.subject,
+            seq: origin.seq,
+            site: origin.site.unwrap_or_else(|| SiteName::HOME.to_owned()),
         }
     }
 }

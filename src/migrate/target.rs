@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_client::{Client, Publish, Storing, StreamError, Streams};
+use glocal_core::home::PATH_HEADER;
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, MIGRATION_BATCH_BYTES, MIGRATION_BATCH_ITEMS_MAX, MIGRATION_BATCHES_IN_FLIGHT_MAX,
 };
 use glocal_core::name::RawName;
+use glocal_core::origin;
 use glocal_core::text::printable;
 use glocal_stream::protocol::{Message, MigrationBatch};
 use serde::Deserialize;
@@ -174,7 +176,9 @@ impl Sender<'_> {
 
     /// Refuses a message that no batch can carry.
     fn check(&self, message: &Message) -> Result<(), MigrateError> {
-        let bytes = message.headers.len() + message.payload.len();
+        // The headers that sources have added do not count. The home tells them from the others.
+        let is_copied = origin::lines(&message.headers).any(|(name, _)| name == PATH_HEADER);
+        let bytes = message.payload.len() + if is_copied { 0 } else { message.headers.len() };
         let flaw = match RawName::parse(message.subject.as_bytes()) {
             Err(error) => format!("has an unusable subject: {error}"),
             Ok(_) if message.headers.len() > HEADERS_BYTES_MAX => {

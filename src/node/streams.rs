@@ -22,7 +22,7 @@ use glocal_core::quota::memory::Aside;
 use glocal_engine::inquiry::stored::Order;
 use glocal_engine::inquiry::usage::Query;
 use glocal_engine::shared::Shared;
-use glocal_store::{Database, Local};
+use glocal_store::{Database, Local, Wording};
 use glocal_stream::home::{Faults, Survey};
 use glocal_stream::keeper::{SessionsReport, Totals};
 use glocal_stream::store::report;
@@ -220,21 +220,29 @@ pub fn key_file(config: &Config) -> PathBuf {
 /// Returns the database of the broker's cell, if it has one, without I/O.
 #[must_use]
 pub fn database(config: &Config) -> Option<Database> {
-    let store = config.stream_store.clone()?;
+    config.stream_store.clone().map(|store| database_with(store, &Wording::CELL))
+}
+
+/// Returns the means to connect to a database, without I/O. Their errors name the settings with this wording.
+#[must_use]
+pub fn database_with(store: StreamStore, wording: &'static Wording) -> Database {
     let (url, password_file) = (store.url.clone(), store.password_file.clone());
-    let tls = move || database_tls(&store).map_err(|(key, text)| format!("{key}: {text}"));
-    Some(Database { url, password_file, tls: Arc::new(tls) })
+    let tls = move || database_tls(&store, wording).map_err(|(key, text)| format!("{key}: {text}"));
+    Database { url, password_file, tls: Arc::new(tls), wording }
 }
 
 /// Reads the files for TLS to the database. An error has the key of its file.
-pub(crate) fn database_tls(store: &StreamStore) -> Result<rustls::ClientConfig, (&'static str, String)> {
-    let verifier = DatabaseVerifier::load(&store.ca).map_err(|error| ("stream_store_ca", report(&error)))?;
+pub(crate) fn database_tls(
+    store: &StreamStore,
+    wording: &'static Wording,
+) -> Result<rustls::ClientConfig, (&'static str, String)> {
+    let verifier = DatabaseVerifier::load(&store.ca, wording).map_err(|error| (wording.ca, report(&error)))?;
     let files = store.client_certificate.as_deref().zip(store.client_key_file.as_deref());
     let identity = files.map(|(certificate, key)| client_identity(certificate, key)).transpose().map_err(|error| {
-        let key = if error.is_of_key() { "stream_store_client_key_file" } else { "stream_store_client_certificate" };
+        let key = if error.is_of_key() { wording.key_file } else { wording.certificate };
         (key, report(&error))
     })?;
-    database_client_config(verifier, identity).map_err(|error| ("stream_store", report(&error)))
+    database_client_config(verifier, identity).map_err(|error| (wording.url, report(&error)))
 }
 
 /// Returns the home or site of a tenant that a broker with or without a database serves.

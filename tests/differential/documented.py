@@ -313,6 +313,7 @@ def without_marks_of_copies(facts):
     if "headers" not in facts:
         return facts
     lines = [line for line in facts["headers"] if not applies("`Glocal-Path`", line.startswith("Glocal-Path:"))]
+    lines = [line for line in lines if not applies("`Glocal-Origin`", line.startswith("Glocal-Origin:"))]
     return {**facts, "headers": list(map(origin_and_sequence, lines))}
 
 

@@ -30,6 +30,8 @@ ACCIDENTAL_KEYS = {
 ACCIDENTAL_KEYS |= {"pinned_client_id", "lag"}
 # These name the connection of a publisher, by a random number and a time, and by its session.
 ACCIDENTAL_KEYS |= {"Glocal-Mqtt-Writer", "Glocal-Mqtt-Queued"}
+# The time and the sequence of a copied message at its first store.
+ACCIDENTAL_KEYS |= {"Glocal-Origin"}
 # The tenant's usage. The fences of a run count there, too.
 USAGE_KEYS = {"storage", "api", "published", "memory_bytes", "lost", "bytes"}
 # Sequences and counts of a stream that the actor shares.

@@ -356,6 +356,7 @@ HEADERS = {
     "Glocal-Mqtt-Response": TARGETS,
     "Glocal-Mqtt-Retain": ["1"],
     "Glocal-Mqtt-Writer": ["1 1 1 1"],
+    "Glocal-Origin": ["1 99 readings@plant readings.a"],
     "Glocal-Path": ["collected@home"],
     "Glocal-Sender": ["(tenant)/site/anna"],
     "Glocal-Tell": ["stale"],

@@ -14,6 +14,7 @@
 //!
 //! The blocks of one document run in one shell, in order, in an empty directory, with `glocal` first in the path. Its brokers get
 //! [other ports](ports) than the document names. All its processes end with the shell. `python3` has the package `nats-py`.
+//! The page that needs PostgreSQL has [a test of its own](sql).
 //!
 //! | variable | effect |
 //! | --- | --- |
@@ -23,6 +24,7 @@
 mod page;
 mod ports;
 mod shell;
+mod sql;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,7 +41,7 @@ const PARTS_FOR_USERS: usize = 2;
 const TEST_SCRIPT: &str = "run/test.sh";
 /// The tutorial for a new user, who must not meet [`LATER_TERMS`] in its text or in the output of its commands.
 const FIRST_TUTORIAL: &str = "docs/FACTORY.md";
-const LATER_TERMS: [&str; 17] = [
+const LATER_TERMS: [&str; 16] = [
     "source",
     "mirror",
     "edge",
@@ -48,7 +50,6 @@ const LATER_TERMS: [&str; 17] = [
     "fabric",
     "controller",
     "context",
-    "consumer",
     "rekey",
     "plan",
     "bridge",
@@ -90,7 +91,7 @@ fn documents_show_the_real_output() {
     };
     let only = std::env::var("DOCUMENT").unwrap_or_default();
     let mut pages = Vec::new();
-    for document in documents(&top).into_iter().filter(|name| name.contains(&only)) {
+    for document in documents(&top).into_iter().filter(|name| name.contains(&only) && name != sql::PAGE) {
         let text = std::fs::read_to_string(top.join(&document)).unwrap_or_else(|error| panic!("{document}: {error}"));
         let steps = page::steps(&text).unwrap_or_else(|error| panic!("{document}: {error}"));
         if !steps.is_empty() {

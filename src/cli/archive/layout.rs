@@ -16,6 +16,8 @@ use serde_json::Value;
 use crate::failure::with_hint;
 
 const CONTENTS: &str = "export.json";
+/// Version of the layout. Version 2 has added `origin` to the messages, which release 0.8.0 refuses.
+const VERSION: u64 = 2;
 /// Length from which a file's name is cut, in bytes. File systems allow 255, and drafts need some.
 const NAME_BYTES: usize = 160;
 
@@ -49,7 +51,7 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) const fn new(source: String, streams: Vec<String>) -> Self {
-        Self { format: format::FIRST, source, streams }
+        Self { format: VERSION, source, streams }
     }
 }
 
@@ -108,7 +110,7 @@ impl Layout {
         let found: Value =
             read_json(&file)?.ok_or_else(|| with_hint(anyhow!("'{}' does not exist", file.display()), hint))?;
         let version = found.get("format").and_then(Value::as_u64).unwrap_or(format::FIRST);
-        format::check(version, format::FIRST)
+        format::check(version, VERSION)
             .map_err(|newer| anyhow!("'{}' {newer}; {}", file.display(), format::UPGRADE_HINT))?;
         serde_json::from_value(found).with_context(|| file.display().to_string())
     }

@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use glocal_core::limits::EXPORT_LINE_BYTES_MAX;
 use glocal_migrate::Message;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -24,10 +25,14 @@ struct Line {
     headers_base64: Option<String>,
     payload: Option<String>,
     payload_base64: Option<String>,
+    /// The other members have all that this one says.
+    #[serde(rename = "origin")]
+    _origin: Option<IgnoredAny>,
 }
 
 fn parse(text: &[u8]) -> anyhow::Result<Message> {
-    let Line { seq, time, subject, headers, headers_base64, payload, payload_base64 } = serde_json::from_slice(text)?;
+    let Line { seq, time, subject, headers, headers_base64, payload, payload_base64, .. } =
+        serde_json::from_slice(text)?;
     let ns =
         OffsetDateTime::parse(&time, &Rfc3339).ok().and_then(|time| u64::try_from(time.unix_timestamp_nanos()).ok());
     let payload = match (payload, payload_base64) {

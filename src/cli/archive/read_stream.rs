@@ -17,7 +17,7 @@ use super::line::Lines;
 use super::progress;
 use crate::message::object;
 use crate::output::complain;
-use crate::stream::{Home, show_time};
+use crate::stream::{Home, origin_fact, show_time};
 
 /// Number of requests at a time, which hides the round trips. Large messages need fewer.
 const WINDOW: u64 = 64;
@@ -140,8 +140,8 @@ async fn read_after(
 }
 
 async fn line_of(home: &Home, stream: &str, message: StoredMessage) -> anyhow::Result<Value> {
-    let StoredMessage { seq, subject, time, headers, payload, .. } = message;
-    let mut facts = vec![("seq", seq.into()), ("time", show_time(time).into())];
+    let StoredMessage { seq, subject, time, headers, payload, origin, .. } = message;
+    let mut facts = vec![("seq", seq.into()), ("time", show_time(time).into()), origin_fact(&origin)];
     if headers.iter().any(|(name, value)| [name, value].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER))) {
         let request = format!("STREAM.MSG.GET.{stream}");
         let answer = home.ask(stream, &request, json!({ "seq": seq, "glocal_from_byte": 0 })).await?;

@@ -45,6 +45,11 @@ pub(crate) fn device_options(folder: &Path) -> ConnectOptions {
     ConnectOptions::new(Vec::new(), file(ROOT)).identity(file(CERTIFICATE), file(KEY))
 }
 
+/// Brings the files in DER and PKCS #12 that a folder has up to date.
+pub(crate) fn update_forms(folder: &Path) -> anyhow::Result<()> {
+    Forms::default().and_those_in(folder).write(folder, &device_options(folder))
+}
+
 fn mark_of(chain: &Chain) -> String {
     chain.key().map(|key| hex(&key.0)).unwrap_or_default() + "\n"
 }

@@ -111,8 +111,9 @@ fn nats_lines(stored: &Stored, url: &str) -> String {
     let url = json!(url);
     format!(
         "\nThe nats command:\n  export NATS_URL={url_word} NATS_CA={root_word}\n  export NATS_CERT={cert_word} NATS_KEY={key_word}\n\
-         Python:\n  tls = ssl.create_default_context(cafile={root})\n  tls.load_cert_chain({cert}, {key})\n  nc = await nats.connect({url}, tls=tls)\n\
-         Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key}{host} }};\n  const nc = await connect({{ servers: {url}, tls }});\n\
+         Python:\n  tls = ssl.create_default_context(cafile={root})\n  tls.load_cert_chain({cert}, {key})\n  nc = await nats.connect({url}, tls=tls)\n  \
+         # The connection closes at the end of its certificate. Then run these lines again.\n\
+         Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key}{host} }};\n  const nc = await connect({{ servers: {url}, tls, maxReconnectAttempts: -1, ignoreAuthErrorAbort: true }});\n\
          Go:\n  nc, err := nats.Connect({url}, nats.RootCAs({root}), nats.ClientCert({cert}, {key}))"
     )
 }
@@ -126,6 +127,8 @@ fn mqtt_lines(stored: &Stored, address: &HostPort) -> String {
     format!(
         "\nMQTT with mosquitto_pub and mosquitto_sub:\n  \
          -h {host_word} -p {port} --cafile {root_word} --cert {cert_word} --key {key_word}\n\
-         MQTT with paho:\n  client.tls_set({root}, {cert}, {key})\n  client.connect({host}, {port})"
+         MQTT with paho:\n  tls = ssl.create_default_context(cafile={root})\n  client.tls_set_context(tls)\n  \
+         client.on_pre_connect = lambda *_: tls.load_cert_chain({cert}, {key})  # needs paho 2\n  \
+         client.connect({host}, {port})"
     )
 }

@@ -109,7 +109,12 @@ async fn planned_sites(options: &ConnectOptions) -> Option<BTreeSet<String>> {
 }
 
 /// Searches the home, `sites`, and the sites from which the home copies.
-async fn search_stores(home: &Home, mut sites: BTreeSet<String>, authors: &BTreeSet<String>, flag: &str) -> Option<Left> {
+async fn search_stores(
+    home: &Home,
+    mut sites: BTreeSet<String>,
+    authors: &BTreeSet<String>,
+    flag: &str,
+) -> Option<Left> {
     let streams = home.streams.list_streams().await.ok()?;
     if let Some(marked) = streams.iter().find(|info| at_sites::is_marked(&info.config)) {
         sites.extend(at_sites::sites_of(&home.info_if_told(&marked.config.name).await?));

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::at_sites;
 use super::copies::{warn_of_ended, warn_of_origins};
+use super::filters::warn_of_outside;
 use super::home::{Home, name};
 use super::report::{origins, subjects};
 use super::settings::{Given, Limits, Reader, consumer_defaults, dead_letter_stream};
@@ -103,6 +104,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     for part in parts {
         home.say(&part.info, &part.line)?;
     }
+    warn_of_outside(home, &args.stream, &args.reader.0.filter).await;
     if args.given.0.copies() {
         warn_of_origins(home, &args.stream).await;
     }

@@ -96,6 +96,8 @@ fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
     letter.seq = fact("Sequence")?.parse().ok()?;
     letter.subject = fact("Subject")?.to_owned();
     let deliveries = fact("Deliveries")?.parse::<u64>().ok();
+    // That is the origin of the letter, and the other members describe the message in it.
+    letter.facts.retain(|(name, _)| *name != "origin");
     letter.facts.push(("deliveries", deliveries.into()));
     letter.facts.push(("reason", fact("Reason").into()));
     Some(letter.json())

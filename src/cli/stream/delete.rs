@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::at_sites;
 use super::copies::warn_of_consumers;
+use super::filters::warn_of_no_match;
 use super::home::{Home, name};
 use crate::input::{agrees, is_interactive};
 use crate::output::counted;
@@ -42,7 +43,7 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     let which = if subject.is_none() && before.or(keep).is_none() { "all" } else { "the selected" };
     confirm(home, &format!("{which} messages of {stream}"), yes)?;
     let mut selection = Selection::all();
-    if let Some(filter) = subject {
+    if let Some(filter) = &subject {
         selection = selection.filter(filter);
     }
     if let Some(seq) = before {
@@ -52,6 +53,9 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
         selection = selection.keep(count);
     }
     let answer = home.repeat(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
+    if let Some(filter) = subject.filter(|_| answer.purged == 0) {
+        warn_of_no_match(home, &stream, &filter).await;
+    }
     home.say(answer.json(), &format!("deleted {} of {}", counted(answer.purged, "message"), home.placed(&stream)))
 }
 

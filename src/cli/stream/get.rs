@@ -3,10 +3,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_client::{ErrorKind, Headers, OpenError, Sealer, StoredMessage};
+use glocal_client::{ErrorKind, Headers, OpenError, Origin, Sealer, StoredMessage};
+use glocal_core::name::SiteName;
 use serde_json::{Value, json};
 
 use super::damage;
+use super::filters::warn_of_no_match;
 use super::home::{Home, is_damage, name};
 use super::units::show_time;
 use crate::message::object;
@@ -19,6 +21,7 @@ Examples:
   glocal stream get events --follow                       also waits for new messages
   glocal stream get events --from 100 --count 10
   glocal stream get events --last --subject events.door   the newest message of a subject
+  glocal stream get readings --json | jq .origin          identity, site and time of the first store
   glocal stream get images 7 --raw > cat.png
   glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
 
@@ -74,7 +77,11 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         None => None,
     };
     if let Some(which) = only {
-        let mut entry = Entry::read(home, &args.stream, which).await?;
+        let entry = Entry::read(home, &args.stream, which).await;
+        if entry.is_err() && args.last {
+            warn_of_no_match(home, &args.stream, &args.subject).await;
+        }
+        let mut entry = entry?;
         if let Some(sealer) = &sealer {
             entry.open(sealer).map_err(|error| refused(&format!("message {}", entry.seq), &error))?;
         }
@@ -84,12 +91,14 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 
     let raw_end = if args.count == Some(1) { "" } else { "\n" };
     let mut from = args.from;
-    for _ in 0..args.count.unwrap_or(u64::MAX) {
-        let entry = if args.follow {
-            Some(await_next(home, &args, &mut from).await?)
-        } else {
-            Entry::next(home, &args.stream, &args.subject, &mut from).await?
-        };
+    for number in 0..args.count.unwrap_or(u64::MAX) {
+        let mut entry = Entry::next(home, &args.stream, &args.subject, &mut from).await?;
+        if entry.is_none() && number == 0 {
+            warn_of_no_match(home, &args.stream, &args.subject).await;
+        }
+        if entry.is_none() && args.follow {
+            entry = Some(await_next(home, &args, &mut from).await?);
+        }
         let Some(entry) = entry else { break };
         let Some(entry) = entry.accept(sealer.as_ref()) else { continue };
         entry.print(&mut out, home.json, args.raw.then_some(raw_end))?;
@@ -208,7 +217,19 @@ impl Entry {
 }
 
 impl From<StoredMessage> for Entry {
-    fn from(StoredMessage { seq, subject, time, headers, payload, .. }: StoredMessage) -> Self {
-        Self { seq, subject, headers, payload: payload.into(), facts: vec![("time", show_time(time).into())] }
+    fn from(StoredMessage { seq, subject, time, headers, payload, origin, .. }: StoredMessage) -> Self {
+        let facts = vec![("time", show_time(time).into()), origin_fact(&origin)];
+        Self { seq, subject, headers, payload: payload.into(), facts }
     }
+}
+
+/// Returns the member of a message's JSON object that has its identity, and the place and time of its first store.
+pub(crate) fn origin_fact(origin: &Origin) -> (&'static str, Value) {
+    let Origin { stream, subject, seq, site, .. } = origin;
+    let site = site.as_deref().unwrap_or(SiteName::HOME);
+    let time = show_time(origin.time());
+    (
+        "origin",
+        json!({ "id": origin.id(), "stream": stream, "subject": subject, "seq": seq, "time": time, "site": site }),
+    )
 }

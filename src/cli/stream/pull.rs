@@ -15,7 +15,7 @@ use glocal_core::text::shell_word;
 use tokio::sync::mpsc;
 
 use super::consumer::{Choice, Consumer, state};
-use super::get::{Entry, none_refused};
+use super::get::{Entry, none_refused, origin_fact};
 use super::home::Home;
 use super::pipe::Pipe;
 use super::units::{duration, show_duration};
@@ -222,13 +222,16 @@ fn next_size(size: usize, taken: usize, printing: Duration) -> usize {
     }
 }
 
-fn entry(Pulled { message, seq, deliveries }: &Pulled) -> Entry {
+fn entry(pulled: &Pulled) -> Entry {
+    let Pulled { message, seq, deliveries } = pulled;
+    let mut facts = vec![("deliveries", (*deliveries).into()), ("reply", message.reply().into())];
+    facts.extend(pulled.origin().as_ref().map(origin_fact));
     Entry {
         seq: *seq,
         subject: message.subject().to_owned(),
         headers: message.headers(),
         payload: message.payload().to_vec(),
-        facts: vec![("deliveries", (*deliveries).into()), ("reply", message.reply().into())],
+        facts,
     }
 }
 

@@ -13,7 +13,7 @@ use glocal_fabric::words::quoted;
 use super::at_sites;
 use super::copies::{kept, show_origin};
 use super::put::schedules_of;
-use super::table::{Form, LARGEST, Row, Settings, show};
+use super::table::{Form, LARGEST, Row, Settings, UNLIMITED, show};
 
 /// Settings of a stream.
 #[derive(Clone, Debug, Default)]
@@ -146,10 +146,10 @@ impl Settings for Reader {
                     let leases = Vec::from_iter(config.backoff.iter().filter_map(|lease| show::period(Some(*lease))));
                     if leases.len() > 1 { Some(format!("[{}]", leases.join(", "))) } else { show::period(config.ack_wait) }
                 }),
-            Row::<Self>::new(Form::Count(1..=u32::MAX.into(), |given, count| given.deliveries = Some(count)))
+            Row::<Self>::new(Form::Limit(u32::MAX.into(), |given, count| given.deliveries = Some(count)))
                 .key("deliveries")
-                .flag("deliveries", "Number of deliveries after which a message is a dead letter; 5 by default")
-                .shown(|config| config.max_deliver.map(|max| max.to_string())),
+                .flag("deliveries", "Number of deliveries after which a message is a dead letter, or 'unlimited'; 5 by default")
+                .shown(|config| Some(config.max_deliver.map_or_else(|| quoted(UNLIMITED), |max| max.to_string()))),
             Row::<Self>::new(Form::Switch(|given, is_on| given.is_ordered = Some(is_on)))
                 .key("ordered")
                 .flag("ordered", "Delivers a message only when the one before it on its subject is done")
@@ -268,7 +268,7 @@ impl Reader {
             config.ack_wait = Some(first);
             config.backoff = if self.lease.len() > 1 { self.lease.clone() } else { Vec::new() };
         }
-        config.max_deliver = self.deliveries.or(config.max_deliver);
+        config.max_deliver = self.deliveries.or(config.max_deliver).filter(|max| *max > 0);
         match self.is_ordered {
             // NATS clients that read the configuration and write it back keep only the metadata.
             Some(true) if config.max_ack_pending_per_subject != Some(1) => {

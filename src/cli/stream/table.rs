@@ -21,6 +21,9 @@ use crate::topic::{self, Topics};
 /// Largest limit that the API can express.
 pub(crate) const LARGEST: u64 = i64::MAX.unsigned_abs();
 
+/// Word for a count without a limit.
+pub(crate) const UNLIMITED: &str = "unlimited";
+
 /// Keys of one table of the file, each with its value in TOML, or `None` for the default.
 pub(crate) type Keys = Vec<(&'static str, Option<String>)>;
 
@@ -51,6 +54,8 @@ pub(crate) trait Settings: Default {
 pub(crate) enum Form<S> {
     Switch(fn(&mut S, bool)),
     Count(RangeInclusive<u64>, fn(&mut S, u64)),
+    /// A count up to this one, or [`UNLIMITED`], for which the function gets 0.
+    Limit(u64, fn(&mut S, u64)),
     Size(fn(&mut S, u64)),
     Period(fn(&mut S, Duration)),
     /// One duration above 0, or a list of them.
@@ -141,6 +146,7 @@ impl<S> Form<S> {
         match self {
             Self::Switch(_) => flag.action(ArgAction::SetTrue),
             Self::Count(range, _) => flag.value_name("N").value_parser(clap::value_parser!(u64).range(range.clone())),
+            &Self::Limit(max, _) => flag.value_name("N").value_parser(move |text: &str| parse_limit(text, max)),
             Self::Size(_) => flag.value_name("SIZE").value_parser(size),
             Self::Period(_) => flag.value_name("DURATION").value_parser(parse_period),
             Self::Leases(_) => list(flag).value_name("DURATION").value_delimiter(',').value_parser(parse_lease),
@@ -161,7 +167,7 @@ impl<S> Form<S> {
         }
         match self {
             Self::Switch(set) => set(given, Some(true).filter(|_| matches.get_flag(id))?),
-            Self::Count(_, set) | Self::Size(set) => set(given, *matches.get_one(id)?),
+            Self::Count(_, set) | Self::Limit(_, set) | Self::Size(set) => set(given, *matches.get_one(id)?),
             Self::Period(set) => set(given, *matches.get_one(id)?),
             Self::Leases(set) => set(given, all(matches, id)?),
             Self::Text(set) | Self::Name(set) | Self::Word(_, set) => set(given, all(matches, id)?.pop()?),
@@ -187,6 +193,7 @@ impl<S> Form<S> {
         match self {
             Self::Switch(set) => set(given, table.flag(key)?),
             Self::Count(range, set) => set(given, table.number(key, range.clone())?),
+            Self::Limit(max, set) => set(given, read_limit(table.value(key)?, *max)?),
             Self::Size(set) => set(given, read_size(table.value(key)?)?),
             Self::Period(set) => set(given, read_period(table.value(key)?)?.value),
             Self::Leases(set) => set(given, read_leases(table.value(key)?)?),
@@ -238,6 +245,11 @@ impl<S: Settings, const ALL: bool> clap::FromArgMatches for Flags<S, ALL> {
     }
 }
 
+fn parse_limit(text: &str, max: u64) -> Result<u64, String> {
+    let count = if text == UNLIMITED { Some(0) } else { text.parse().ok() };
+    count.filter(|count| *count <= max).ok_or_else(|| format!("a number up to {max} is needed, or '{UNLIMITED}'"))
+}
+
 fn parse_period(text: &str) -> Result<Duration, String> {
     duration(text).map(Duration::from_nanos)
 }
@@ -260,6 +272,14 @@ fn parse_topics(text: &str) -> Result<Topics, TopicError> {
 fn subjects_of(topics: &[Topics]) -> Vec<String> {
     let filters = topics.iter().flat_map(|Topics(filters)| filters).map(RawFilter::as_str);
     filters.flat_map(|filter| if filter == ">" { vec!["*", "*.>"] } else { vec![filter] }).map(str::to_owned).collect()
+}
+
+fn read_limit<'a>(value: At<'a, &'a RawValue>, max: u64) -> Option<u64> {
+    let limit = value.convert(&format!("a number up to {max}, or \"{UNLIMITED}\""), |value| match value {
+        RawValue::Text(text) if text == UNLIMITED => Ok(0),
+        _ => value.integer(&(0..=max)).ok_or(Wrong::Type),
+    });
+    Some(limit?.value)
 }
 
 fn read_size<'a>(value: At<'a, &'a RawValue>) -> Option<u64> {

@@ -17,8 +17,9 @@ use serde_json::json;
 
 use super::declared::Declared;
 use super::desk::Desk;
+use super::purposes::Known;
 use super::requests::Way;
-use super::steps::Steps;
+use super::steps::{Held, Steps};
 use super::{cautions, requests, safeguard, streams};
 use crate::clients::warn_of_confinement;
 use crate::connect::connect;
@@ -58,7 +59,8 @@ struct Rules<'d> {
 
 impl Change<'_> {
     pub(super) async fn run(&self, file: &Path) -> anyhow::Result<ExitCode> {
-        let (part, declared) = parse_tenant_file(&read_plan_text(file)?, &file.display().to_string(), Declared::read)?;
+        let (mut part, declared) =
+            parse_tenant_file(&read_plan_text(file)?, &file.display().to_string(), Declared::read)?;
         for warning in &part.warnings {
             complain("warning", &warning.to_string());
         }
@@ -71,14 +73,19 @@ impl Change<'_> {
         }
         // A file with nothing but streams leaves the rules alone, and needs no administrator.
         let desk = if part.is_given { Some(Desk::open(self.options.clone(), self.timeout).await?) } else { None };
-        let client = if declared.is_empty() { None } else { Some(connect(self.options.clone()).await?) };
+        let needs_home = !declared.is_empty() || !part.purposes.is_empty();
+        let client = if needs_home { Some(connect(self.options.clone()).await?) } else { None };
         let home = client.map(|client| Home::new(client, self.timeout, self.json));
         let result = async {
+            let streams = match &home {
+                Some(home) => self.compare_streams(home, &declared, &mut part).await?,
+                None => Default::default(),
+            };
             let rules = match &desk {
                 Some(desk) => Some(self.compare_rules(desk, part).await?),
                 None => None,
             };
-            self.change(rules, home.as_ref(), &declared).await
+            self.change(rules, home.as_ref(), &declared, streams).await
         };
         let result = result.await;
         if let Some(desk) = desk {
@@ -88,6 +95,24 @@ impl Change<'_> {
             home.client.close().await;
         }
         result
+    }
+
+    /// Returns what the home has, and the steps from there. Expands the rules by purpose for the result of these steps.
+    async fn compare_streams(
+        &self,
+        home: &Home,
+        declared: &Declared,
+        file: &mut PartFile,
+    ) -> anyhow::Result<(Held, Steps)> {
+        let held = streams::read(home, Some(declared)).await;
+        let held = cautions::explain_lock_out(self.options, self.timeout, held).await?;
+        let mut steps = Steps::between(&held, declared);
+        if !steps.mistakes.is_empty() {
+            return Err(ConfigErrors::sorted(steps.mistakes).into());
+        }
+        let warnings = Known { held: &held, declared, steps: &steps }.expand(file)?;
+        steps.warnings.extend(warnings);
+        Ok((held, steps))
     }
 
     async fn compare_rules<'d>(&self, desk: &'d Desk, file: PartFile) -> anyhow::Result<Rules<'d>> {
@@ -115,30 +140,25 @@ impl Change<'_> {
         Ok(Rules { desk, file, held, lines })
     }
 
-    /// Returns the steps for the streams, and the way to send them. Fails if the home or the re-signer would refuse a part of the file.
+    /// Returns the way to send the steps. Fails if the home or the re-signer would refuse a part of the file.
     async fn check(
         &self,
         rules: Option<&Rules<'_>>,
         home: Option<&Home>,
-        declared: &Declared,
-    ) -> anyhow::Result<(Steps, Way)> {
-        let (mut steps, mut way) = (Steps::default(), Way::Together);
-        if let Some(home) = home {
-            let held = streams::read(home, Some(declared)).await;
-            let held = cautions::explain_lock_out(self.options, self.timeout, held).await?;
-            steps = Steps::between(&held, declared);
-            if !steps.mistakes.is_empty() {
-                return Err(ConfigErrors::sorted(steps.mistakes).into());
-            }
-            way = requests::check(home, &held, &steps, self.mode != Mode::Diff).await?;
-        }
+        held: &Held,
+        steps: &Steps,
+    ) -> anyhow::Result<Way> {
+        let way = match home {
+            Some(home) => requests::check(home, held, steps, self.mode != Mode::Diff).await?,
+            None => Way::Together,
+        };
         // Where the rules are the only change, the apply checks them by itself.
         let needs_check = self.mode == Mode::DryRun || (self.mode != Mode::Diff && !steps.steps.is_empty());
         if let Some(rules) = rules.filter(|rules| needs_check && !rules.lines.is_empty()) {
             rules.desk.check(rules.file.part.clone()).await?;
         }
         steps.warnings.iter().for_each(|warning| complain("warning", &escape(warning.as_bytes())));
-        Ok((steps, way))
+        Ok(way)
     }
 
     async fn change(
@@ -146,8 +166,9 @@ impl Change<'_> {
         rules: Option<Rules<'_>>,
         home: Option<&Home>,
         declared: &Declared,
+        (held, steps): (Held, Steps),
     ) -> anyhow::Result<ExitCode> {
-        let (steps, way) = self.check(rules.as_ref(), home, declared).await?;
+        let way = self.check(rules.as_ref(), home, &held, &steps).await?;
         let mut lines: Vec<_> =
             steps.steps.iter().flat_map(|step| &step.lines).map(|line| escape(line.as_bytes())).collect();
         lines.extend(rules.iter().flat_map(|rules| rules.lines.clone()));
@@ -170,11 +191,7 @@ impl Change<'_> {
 
         // The administrator may revoke itself.
         let asks_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
-        let reporter = if asks_brokers {
-            Reporter::open(self.options, self.wait).await?
-        } else {
-            None
-        };
+        let reporter = if asks_brokers { Reporter::open(self.options, self.wait).await? } else { None };
         if let Some(home) = home {
             requests::make(home, &steps.steps, &way).await?;
             for stream in &steps.copies {
@@ -196,7 +213,10 @@ impl Change<'_> {
             reach::require(self.wait, version, pending.as_deref())?;
             if let Some(pending) = pending.filter(|pending| !pending.is_empty()) {
                 let names = some(pending.iter().map(|name| escape(name.as_bytes())));
-                complain("warning", &format!("these brokers have not confirmed the new rules, and may still use the old ones: {names}"));
+                complain(
+                    "warning",
+                    &format!("these brokers have not confirmed the new rules, and may still use the old ones: {names}"),
+                );
             }
         }
         Ok(ExitCode::SUCCESS)

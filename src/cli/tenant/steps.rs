@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::declared::{Consumer, Declared, Entry};
 use super::room;
 use crate::bucket::settings::{Bucket, updated};
+use crate::stream::filters::explain_outside;
 use crate::stream::settings::{Given, Reader, collide, consumer_defaults, covers, dead_letter_stream, own_subjects};
 use crate::stream::table::{Keys, Settings};
 use crate::stream::{at_sites, grows_unseen};
@@ -57,8 +58,8 @@ pub(super) struct Steps {
     /// Tables for which there is no request.
     pub(super) mistakes: Vec<Problem>,
     /// All streams and consumers afterwards.
-    streams: BTreeMap<String, StreamConfig>,
-    consumers: BTreeMap<(String, String), ConsumerConfig>,
+    pub(super) streams: BTreeMap<String, StreamConfig>,
+    pub(super) consumers: BTreeMap<(String, String), ConsumerConfig>,
 }
 
 impl Held {
@@ -168,10 +169,11 @@ impl Steps {
         };
         let old = held.consumers.get(&(stream.clone(), name.clone()));
         // The home lets a stream with sources have any filter. Those of the sites bring only its own subjects, so another one is a slip.
-        let has_only_sites = at_sites::is_marked(&of) && at_sites::own_sources(&of).next().is_none();
-        let is_outside = |filter: &&String| !of.subjects.iter().any(|subject| collide(subject, filter));
-        if let Some(filter) = reader.filter.iter().find(is_outside).filter(|_| has_only_sites && old.is_none()) {
-            return self.refuse(place, format!("'{filter}' matches no subject of the stream {stream}"));
+        let is_new = |filter: &&String| old.is_none_or(|old| old.filters().all(|kept| kept != *filter));
+        let slip = reader.filter.iter().filter(is_new).find_map(|filter| explain_outside(&of, filter));
+        match slip.filter(|_| at_sites::is_marked(&of)) {
+            Some(slip) if old.is_none() => return self.refuse(place, slip),
+            slip => self.warnings.extend(slip),
         }
         let mut defaults = consumer_defaults(&of, name);
         if let Some(dead) = dead_letter_stream(&of, old) {

@@ -291,6 +291,7 @@ impl Consumer {
             time: SystemTime::UNIX_EPOCH + Duration::from_nanos(numbers.stored_ns),
             headers: pulled.message.headers(),
             payload: pulled.message.payload_shared(),
+            origin: pulled.origin().ok_or(StreamError::Malformed)?,
         }))
     }
 

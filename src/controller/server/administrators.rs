@@ -155,7 +155,8 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         let site_regions: std::collections::BTreeSet<_> = distant.map(|(_, region)| region.to_string()).collect();
         let site_regions = site_regions.into_iter().collect();
         let sites = section.iter().flat_map(|section| section.sites());
-        let sites = sites.filter_map(|site| Some((site.name.to_string(), site.broker()?.region().to_string()))).collect();
+        let sites =
+            sites.filter_map(|site| Some((site.name.to_string(), site.broker()?.region().to_string()))).collect();
         let mut reach =
             Reach { regions, pending: Vec::new(), revoked: Vec::new(), administrators, site_regions, sites };
         let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);

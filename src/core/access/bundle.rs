@@ -25,6 +25,7 @@ mod home;
 mod metered;
 mod mqtt;
 mod older;
+mod own;
 mod pauses;
 mod region_cas;
 mod resign;

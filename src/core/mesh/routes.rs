@@ -13,8 +13,7 @@ use crate::access::bundle::Region;
 use crate::guard::{Guard, off};
 use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, MISSED_MS_MAX};
 use crate::mesh::edge::{Edge, EdgeKey};
-use crate::name::NodeId;
-use crate::name::RawName;
+use crate::name::{NodeId, REPLY_TOKEN, RawName};
 use crate::time::Time;
 
 mod confined;
@@ -188,11 +187,16 @@ impl Routes {
         self.confined.as_ref()?.region_of(broker)
     }
 
-    /// Returns false if a broker is confined, and its subscribers must not get a name.
+    /// Returns false if a broker is confined, and its subscribers must not get a name. No subscriber draws a reply out of a confined
+    /// region either: it goes only to its requester.
     #[inline]
     #[must_use]
     pub fn may_read(&self, broker: BrokerIndex, name: RawName<'_>) -> bool {
-        self.confined_region(broker).is_none_or(|region| region.may_read(name) || off(Guard::Inwards))
+        let Some(confined) = self.confined() else { return true };
+        if name.tokens().next() == Some(REPLY_TOKEN) && confined.is_outwards(broker) {
+            return false;
+        }
+        confined.region_of(broker).is_none_or(|region| region.may_read(name) || off(Guard::Inwards))
     }
 
     /// Returns the brokers that are cut off.

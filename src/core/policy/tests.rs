@@ -446,3 +446,32 @@ fn a_closed_tenant_has_no_name_that_every_client_may_use() {
     }
     assert_eq!(acme.extent(&alice, false, &filter(">")), crate::access::bundle::Extent::Nothing);
 }
+
+#[test]
+fn a_marked_client_gets_only_the_answers_to_its_session_in_a_made_up_inbox() {
+    let rule = |agent: &str, names: &str| AgentRule {
+        region: None,
+        agent: Some(label(agent)),
+        deny: false,
+        write: false,
+        filter: filter(names),
+        fleet: crate::access::bundle::Fleet::default(),
+    };
+    let policy = policy_with(|s| s.rules = vec![rule("alice", AgentRule::OWN_MARK), rule("bob", "orders.>")]);
+    let [alice, bob] = ["alice", "bob"].map(|name| principal("acme", "r", name, Role::Tenant));
+    let made_up = "_INBOX.Zr5Qq3nB8vK1xT7mW2cLd9.*";
+    assert!(read(&policy, &alice, made_up).is_ok());
+    assert_eq!(read(&policy, &bob, made_up), Err(Deny::NotInAllowList));
+    for text in ["_INBOX.>", "_INBOX.*.*", "_INBOX.r.bob.>", ">", "Zr5Qq3nB8vK1xT7mW2cLd9.Zr5Qq3nB8vK1xT7mW2cLd9"] {
+        assert_eq!(read(&policy, &alice, text), Err(Deny::NotInAllowList), "{text}");
+    }
+
+    let section = policy.tenants().by_id("acme").unwrap().section();
+    let inbox = RawName::parse(b"_INBOX.Zr5Qq3nB8vK1xT7mW2cLd9.1").unwrap();
+    assert_eq!(section.check_answer(&alice, inbox), Ok(()));
+    assert_eq!(section.check_answer(&bob, inbox), Err(Deny::NotInAllowList));
+    assert_eq!(section.check_delivery(&alice, inbox), Err(Deny::NotInAllowList), "it may be the reply for another");
+
+    assert!(section.explain_refusal(&bob, false, b"orders").unwrap().contains("not 'orders' itself"));
+    assert_eq!(section.explain_refusal(&bob, false, b"other"), None);
+}

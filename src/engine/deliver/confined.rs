@@ -4,6 +4,7 @@
 //! | sender in the region | message | may leave if |
 //! | --- | --- | --- |
 //! | client | any, for subscribers or a store | the rules let this client write the name, and use the reply subject |
+//! | client | reply | also, the requester's broker has sent the request into the region. Only that broker checks this |
 //! | client's broker | flow control, a request about retained messages | always; the home knows the true origin and the client's rights |
 //! | client's broker | takeover of an MQTT session | the client is of the region |
 //! | client of another tenant | any | a grant allows it, and the region may write the name |
@@ -15,15 +16,17 @@
 
 use glocal_core::access::bundle::Region;
 use glocal_core::call::{AnswerName, is_answer};
+use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::deny::Deny;
 use glocal_core::guard::{Guard, off};
-use glocal_core::home::{FLOW_PREFIX, is_for_home};
+use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, is_for_home};
 use glocal_core::mesh::routes::{BrokerIndex, Confined};
 use glocal_core::mqtt::{ANSWER_PREFIX, PAGE_REQUEST, RETAIN_REQUEST};
 use glocal_core::name::{NodeId, REPLY_TOKEN, RawName, SiteName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::sender;
 use glocal_core::site::{Addressed, COPY_INBOX_PREFIX, COPY_PREFIX, home_form, is_of_bucket, is_of_copy};
+use glocal_core::time::Time;
 use glocal_wire::control::Control;
 
 use crate::message::Message;
@@ -86,6 +89,29 @@ pub(crate) fn may_leave(shared: &Shared, confined: &Confined, region: Region<'_>
     }
 }
 
+/// Remembers that a request of this broker's client goes to a broker. If that is confined, its region may then answer.
+pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &Message<'_>, now: Time) {
+    let Some(reply) = str::from_utf8(message.reply).ok().filter(|reply| is_reply(reply)) else { return };
+    // A store answers one session, which needs no record.
+    let is_for_clients = message.shown.is_none() && !is_for_home(message.destination.raw().as_str());
+    if let Some(region) = confined.region_of(target).filter(|_| is_for_clients) {
+        message.tenant.remember_reply(&request_key(region, reply), ReplyRoute { origin: target, token: 0 }, now);
+    }
+}
+
+/// Returns true if a client of a region sends a reply to this broker, which has sent no such request there. The way back can differ from
+/// that of the request, so no relay could tell. The answer to a call has a ticket of its own.
+pub(crate) fn is_unasked(region: Region<'_>, message: &Message<'_>, now: Time) -> bool {
+    let name = message.destination.raw().as_str();
+    let needs_request = is_reply(name) && !is_answer(name) && Outward::of(message, region) == Outward::Publish;
+    needs_request && message.tenant.replies().find(&request_key(region, name), now).is_none() && !off(Guard::Outwards)
+}
+
+/// Returns the key of a request among the routes of replies. No subject has a space, so no route has this key.
+fn request_key(region: Region<'_>, reply: &str) -> String {
+    format!("{} {reply}", region.name())
+}
+
 /// Repeats the checks of the client's own broker.
 fn may_publish(shared: &Shared, message: &Message<'_>) -> bool {
     let Ok(client) = message.sender.principal() else { return false };
@@ -122,8 +148,14 @@ fn is_harmless_reply(confined: &Confined, region: Region<'_>, reply: &[u8]) -> b
     let Ok(name) = RawName::parse(reply) else { return reply.is_empty() };
     match Addressed::parse(name.as_str()) {
         Some(addressed) => confined.of_site(addressed.store).is_some_and(|of| of.name() == region.name()),
-        None => is_reply(name.as_str()) || region.may_write(name),
+        None => is_reply(name.as_str()) || region.may_write(name) || is_for_watcher(name.as_str()),
     }
+}
+
+/// Returns true for the reply subject of a delivery from a bucket, in the home's form. A site gives that form to the consumers without
+/// acknowledgements. For any other stream, it could make a worker acknowledge a message of the home that it has never got.
+fn is_for_watcher(reply: &str) -> bool {
+    reply.strip_prefix(ACK_PREFIX).is_some_and(|rest| rest.starts_with("KV_") || rest.starts_with("OBJ_"))
 }
 
 /// Returns true if a control frame from a broker of a confined region may go on to another broker.

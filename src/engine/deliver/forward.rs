@@ -4,10 +4,11 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{TARGETS_BYTES_MAX, TARGETS_MAX};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::{Confined, Routes};
+use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::confined::may_enter;
+use crate::deliver::confined::{may_enter, note_request};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 
@@ -20,10 +21,14 @@ pub(crate) fn relay_to(
     routes: &Routes,
     mut targets: SmallVec<[TargetGroups<'_>; 4]>,
     message: &Message<'_>,
+    now: Time,
     batch: &mut Batch,
 ) -> usize {
     if let Some(confined) = routes.confined() {
         keep_out(confined, &mut targets, message, batch);
+        if message.sender.origin() == shared.own {
+            targets.iter().for_each(|target| note_request(confined, target.broker, message, now));
+        }
     }
     let counters = message.counters();
     let mut reached = 0;

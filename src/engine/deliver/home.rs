@@ -243,8 +243,9 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     let Some(session) = subs.first().map(|sub| sub.session()) else { return Ok(false) };
     // The home has checked the shown subject, too, but it may have an older bundle.
     let shown = message.shown.and_then(|shown| RawName::parse_text(shown).ok());
-    for name in shown.into_iter().chain([inbox]) {
-        if let Err(reason) = section.check_delivery(session.principal(), name) {
+    let of_shown = shown.map(|shown| (shown, section.check_delivery(session.principal(), shown)));
+    for (name, checked) in of_shown.into_iter().chain([(inbox, section.check_answer(session.principal(), inbox))]) {
+        if let Err(reason) = checked {
             let copy = Withholding { reason, subscriber: Arc::clone(session.principal()), copies: 1 };
             message.tenant.note_withheld(name, [&copy], now);
             return Ok(false);

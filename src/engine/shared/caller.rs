@@ -123,6 +123,12 @@ impl Caller {
         principal.map_or(Extent::Nothing, |principal| self.tenant.section().extent(principal, write, filter))
     }
 
+    /// Returns true if the tenant's rules keep the sender to its own consumers.
+    #[must_use]
+    pub fn keeps_to_own(&self) -> bool {
+        self.sender.principal().is_ok_and(|principal| self.tenant.section().keeps_to_own(principal))
+    }
+
     /// Returns true if the sender belongs to another tenant, and may subscribe to a filter. `role_of` gives the role of its tenant.
     #[must_use]
     pub fn observes(&self, shared: &Shared, filter: &RawFilter, role_of: impl FnOnce(&TenantId) -> Role) -> bool {

@@ -14,6 +14,7 @@ use glocal_core::text::{hex, parse_hex};
 use glocal_settings::{ConfigErrors, Problem, Reader};
 
 use super::parse::{label, parse_with, read_grant, tenant};
+use super::purpose::{Purpose, is_purpose, read_purpose};
 use super::rules::{PlanOrigin, read_rules, read_unlisted};
 use crate::inspect::date;
 use crate::plan::values::each;
@@ -29,13 +30,15 @@ pub struct PartFile {
     pub base: Option<SectionDigest>,
     /// Rules, grants and revocations.
     pub part: TenantPart,
+    /// Rules by purpose, which `part` lacks until the caller has expanded them.
+    pub purposes: Vec<Purpose>,
     /// False if the file has no key about them.
     pub is_given: bool,
     /// Warnings about the whole file.
     pub warnings: Vec<Problem>,
 }
 
-/// Parses a tenant's part. Also returns the digest of the section that it was made from, if the file has one, and the warnings.
+/// Parses a tenant's part, without its rules by purpose. Also returns the digest of the section that it was made from, if the file has one, and the warnings.
 ///
 /// # Errors
 /// [`ConfigErrors`] with all mistakes, each with its line and key.
@@ -54,18 +57,23 @@ pub fn parse_tenant_file<T>(
 ) -> Result<(PartFile, T), ConfigErrors> {
     parse_with(text, Path::new(file), |root| {
         let base = root.string("base").and_then(|t| t.parse(|t| digest(t).ok_or("is not the base that was shown")));
-        let part = read_part(root);
+        let mut purposes = Vec::new();
+        let part = read_part(root, &mut purposes);
         let more = read_more(root);
         let is_given = KEYS.into_iter().any(|key| root.value(key).is_some());
         let warnings = root.at.findings().take_warnings();
-        Some((PartFile { base: base.map(|base| base.value), part, is_given, warnings }, more))
+        Some((PartFile { base: base.map(|base| base.value), part, purposes, is_given, warnings }, more))
     })
 }
 
-fn read_part(root: &Reader<'_>) -> TenantPart {
+fn read_part(root: &Reader<'_>, purposes: &mut Vec<Purpose>) -> TenantPart {
     let mut names = BTreeSet::new();
     let rules = each(root, "rule", AGENT_RULES_MAX, |table| {
         let region = label(table, "region", false).map(|region| region.value);
+        if is_purpose(table) {
+            purposes.extend(read_purpose(table, region.as_ref()));
+            return None;
+        }
         read_rules(table, region.as_ref(), PlanOrigin::New)
     });
     let closing = read_unlisted(root).then(AgentRule::closing);

@@ -30,12 +30,33 @@ impl PlanOrigin {
     }
 }
 
+/// The clients that a rule selects.
+#[derive(Debug)]
+pub(super) struct Clients {
+    pub(super) region: Option<Label>,
+    pub(super) agent: Option<Label>,
+    /// True if `agent` is the beginning of names.
+    pub(super) is_prefix: bool,
+}
+
+impl Clients {
+    pub(super) fn read(table: &Reader<'_>, region: Option<&Label>) -> Self {
+        let agents = table.string("agent").filter(|text| text.value != "*");
+        let is_prefix = agents.as_ref().is_some_and(|text| text.value.ends_with('*'));
+        let stem = agents.map(|text| text.with(text.value.strip_suffix('*').unwrap_or(&text.value).to_owned()));
+        let agent = stem.and_then(|stem| stem.name(label_name)).map(|agent| agent.value);
+        Self { region: region.cloned(), agent, is_prefix }
+    }
+
+    pub(super) fn rule(&self, deny: bool, write: bool, filter: RawFilter) -> AgentRule {
+        let (region, agent) = (self.region.clone(), self.agent.clone());
+        AgentRule { region, agent, deny, write, filter, fleet: Fleet::default() }.for_fleet(self.is_prefix)
+    }
+}
+
 /// Reads a rule for agents of this region, or of all regions. A topic that ends with `/#` gives two rules.
 pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: PlanOrigin) -> Option<Vec<AgentRule>> {
-    let agents = table.string("agent").filter(|text| text.value != "*");
-    let is_prefix = agents.as_ref().is_some_and(|text| text.value.ends_with('*'));
-    let stem = agents.map(|text| text.with(text.value.strip_suffix('*').unwrap_or(&text.value).to_owned()));
-    let agent = stem.and_then(|stem| stem.name(label_name)).map(|agent| agent.value);
+    let clients = Clients::read(table, region);
     let deny = word(table, "effect", &[("allow", false), ("deny", true)]);
     let write = word(table, "access", &[("read", false), ("write", true)]);
     let filters = read_filters(table)?;
@@ -45,11 +66,7 @@ pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Pla
     }
 
     let write = write?;
-    let rule = |filter: &RawFilter| {
-        let (region, agent, filter) = (region.cloned(), agent.clone(), filter.clone());
-        AgentRule { region, agent, deny, write, filter, fleet: Fleet::default() }.for_fleet(is_prefix)
-    };
-    let rules: Vec<_> = filters.value.iter().map(rule).collect();
+    let rules: Vec<_> = filters.value.iter().map(|filter| clients.rule(deny, write, filter.clone())).collect();
     if rules.iter().any(|rule| rule.encoded().is_none()) {
         filters.report("this is too long for a rule with a prefix or a placeholder");
     }

@@ -1,8 +1,10 @@
 //! HTTP handlers that list, read and delete the messages in a stream, without a consumer.
 
-use glocal_client::{Class, ErrorKind, Message, Publish, StreamError};
+use glocal_client::{Class, ErrorKind, Message, Origin, Publish, StreamError};
 use glocal_core::limits::{DIRECT_GET_BYTES_MAX, HTTP_BATCH_MAX};
 use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::answer::Outcome;
 use crate::call::Call;
@@ -53,7 +55,7 @@ async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<Store
     let mut replies = call.link.client.request_many(request, HTTP_BATCH_MAX + 1, call.timeout).await?;
     let mut messages = Vec::new();
     loop {
-        match replies.next().await.map(|reply| stored(&reply)) {
+        match replies.next().await.map(|reply| stored(&reply, call.streams.site_name())) {
             Ok(Some(message)) => messages.push(message),
             Ok(None) | Err(glocal_client::RequestError::NoResponders(_)) => return Ok(messages),
             Err(error) => return Err(error.into()),
@@ -62,13 +64,17 @@ async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<Store
 }
 
 /// Reads one answer to a direct get. Returns `None` for a status.
-fn stored(reply: &Message) -> Option<StoredMessage> {
-    let mut headers = headers::to_json(&reply.headers());
+fn stored(reply: &Message, site: Option<&str>) -> Option<StoredMessage> {
+    let lines = reply.headers();
+    let mut headers = headers::to_json(&lines);
     let subject = headers.remove("Nats-Subject")?;
     let seq = headers.remove("Nats-Sequence")?.parse().ok()?;
     let time = headers.remove("Nats-Time-Stamp")?;
+    let ns = OffsetDateTime::parse(&time, &Rfc3339).ok()?.unix_timestamp_nanos().try_into().ok()?;
+    let own = Origin::new(headers.get("Nats-Stream")?, &subject, seq, ns, site);
+    let origin = Origin::of(&lines, &own).into();
     headers.retain(|name, _| !FACTS.contains(&name.as_str()));
-    Some(StoredMessage { subject, seq, time, headers, data: base64(reply.payload()) })
+    Some(StoredMessage { subject, seq, time, headers, data: base64(reply.payload()), origin })
 }
 
 pub(crate) async fn get_message(call: Call) -> Outcome {

@@ -72,7 +72,9 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
     let batch = usize::try_from(call.target.number(&BATCH)).unwrap_or(1);
     let wait = Duration::from_millis(call.target.number(&WAIT));
     let mut pull = call.streams().pull(stream, consumer, batch, wait).await?;
-    while let Some(Pulled { message, seq, deliveries: count }) = pull.next().await? {
+    while let Some(pulled) = pull.next().await? {
+        let origin = pulled.origin().ok_or(StreamError::Malformed)?.into();
+        let Pulled { message, seq, deliveries: count } = pulled;
         deliveries.push(Delivery {
             subject: message.subject().to_owned(),
             seq,
@@ -80,6 +82,7 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
             headers: headers::to_json(&message.headers()),
             data: base64(message.payload()),
             ack: message.reply().unwrap_or_default().to_owned(),
+            origin,
         });
     }
     Ok(if pull.is_unanswered() { End::Unanswered } else { End::Answered })

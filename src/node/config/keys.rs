@@ -302,7 +302,7 @@ pub const KEYS: &[Key] = &[
         Kind::Path,
         Presence::Absent("required with `stream_store`"),
         "PEM file of the CAs that may issue the database's certificate, which must name the host of the URL. It may be \
-         a provider's or the system's whole list. \
+         a provider's or the system's whole list. A file without a CA must have the server's own certificate. \
          Connections always use TLS 1.3. Each one reads the file again.",
     ),
     Key::new(

@@ -355,6 +355,10 @@ impl Rights for Checks {
         if observes { Extent::All } else { self.caller.extent(Access::Read, filter) }
     }
 
+    fn keeps_to_own(&self) -> bool {
+        self.caller.keeps_to_own()
+    }
+
     fn writes_all(&self, filter: &RawFilter) -> bool {
         self.caller.extent(Access::Write, filter) == Extent::All
     }

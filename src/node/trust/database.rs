@@ -1,5 +1,5 @@
-//! TLS certificates for the PostgreSQL database that the brokers of a *cell* share as their stream store. The certificates come
-//! from CAs outside the fabric, and that of the server must name the host.
+//! TLS certificates for a PostgreSQL database: the stream store of a *cell*, or the receiver of a forward. The certificates come
+//! from outside the fabric, and that of the server must name the host.
 
 use std::path::Path;
 
@@ -7,6 +7,7 @@ use glocal_core::access::identity::certificate_facts;
 use glocal_core::access::pem;
 use glocal_core::deny::Deny;
 use glocal_core::time::UnixTime;
+use glocal_store::Wording;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::sign::CertifiedKey;
@@ -22,31 +23,67 @@ use super::{CredentialError, Roots, unix_now};
 
 #[derive(Debug)]
 pub(crate) struct DatabaseVerifier {
-    roots: Roots,
+    trusted: Trusted,
+    wording: &'static Wording,
+}
+
+#[derive(Debug)]
+enum Trusted {
+    Authorities(Roots),
+    /// Certificates of the servers themselves, such as the self-signed one that Debian gives a new PostgreSQL.
+    Servers(Vec<CertificateDer<'static>>),
 }
 
 impl DatabaseVerifier {
     /// Reads the file of `stream_store_ca`.
-    pub(crate) fn load(file: &Path) -> Result<Self, CredentialError> {
-        let roots = read_file(file).and_then(|text| listed_roots(&text, unix_now()));
-        Ok(Self { roots: roots.map_err(|flaw| flaw.of(file.display()))? })
+    pub(crate) fn load(file: &Path, wording: &'static Wording) -> Result<Self, CredentialError> {
+        let trusted = read_file(file).and_then(|text| trusted_by(&text, unix_now()));
+        Ok(Self { trusted: trusted.map_err(|flaw| flaw.of(file.display()))?, wording })
+    }
+
+    /// Returns the reason to refuse a chain, whatever its host is.
+    fn flaw_of(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
+        let ca = self.wording.ca;
+        let roots = match &self.trusted {
+            Trusted::Authorities(roots) => roots,
+            Trusted::Servers(servers) => {
+                let Some(leaf) =
+                    chain.first().filter(|leaf| servers.iter().any(|known| known.as_ref() == leaf.as_ref()))
+                else {
+                    return Some(format!("{ca} has neither this certificate nor a CA"));
+                };
+                let is_valid = certificate_facts(leaf)
+                    .is_ok_and(|facts| check_dates(facts.not_before, facts.not_after, now).is_ok());
+                return (!is_valid).then(|| "it has expired, or is not valid yet".to_owned());
+            }
+        };
+        let reason = match glocal_pki::verify_foreign_server(roots, chain, now).err()? {
+            Deny::CertUntrusted => return Some(format!("no CA in {ca} has issued it")),
+            Deny::CertUsage => "it is not for servers, or it is that of a CA; let the CA issue one with CA:FALSE",
+            Deny::CertMalformed => "it cannot be parsed; it must have X.509 version 3, with a subjectAltName",
+            reason => glocal_pki::refusal_text(reason),
+        };
+        Some(reason.to_owned())
     }
 }
 
 /// Reads a list of CAs, as providers and operating systems hand them out. Only the size of the file limits it. Such a list can have
-/// entries that are of no use here, so one usable CA is enough.
-fn listed_roots(text: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
+/// entries that are of no use here, so one usable CA is enough. A file without any CA has the certificates of the servers.
+fn trusted_by(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
     let decoded = pem::certificates(text).map_err(|error| Flaw::NotPem(error.to_string()))?;
     let listed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(decoded.as_bytes()).collect();
     let mut listed = listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))?;
+    if !listed.is_empty() && listed.iter().all(|one| certificate_facts(one).is_ok_and(|facts| !facts.authority)) {
+        return Ok(Trusted::Servers(listed));
+    }
     listed.retain(|certificate| Roots::new(std::slice::from_ref(certificate)).is_ok());
     // Joined lists repeat CAs, and a verification tries only a hundred of one name.
     listed.sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
     listed.dedup();
     // Without a usable CA, the strict reader names the flaw.
-    let Ok(roots) = Roots::new(&listed) else { return roots_from_pem(text, now) };
+    let Ok(roots) = Roots::new(&listed) else { return roots_from_pem(text, now).map(Trusted::Authorities) };
     roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
-    Ok(roots)
+    Ok(Trusted::Authorities(roots))
 }
 
 /// Reads the certificate that a broker shows to the database, with its key.
@@ -80,13 +117,12 @@ impl ServerCertVerifier for DatabaseVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         let now = UnixTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
-        let reason = match glocal_pki::verify_foreign_server(&self.roots, &chain, now) {
-            Ok(()) if glocal_pki::names_host(end_entity, host) => return Ok(ServerCertVerified::assertion()),
-            Ok(()) => "it is not for this host; stream_store must name the host as a subjectAltName does",
-            Err(Deny::CertUntrusted) => "no CA in stream_store_ca has issued it",
-            Err(Deny::CertUsage) => "it is not for servers, or it is that of a CA; let the CA issue one with CA:FALSE",
-            Err(Deny::CertMalformed) => "it cannot be parsed; it must have X.509 version 3, with a subjectAltName",
-            Err(reason) => glocal_pki::refusal_text(reason),
+        let reason = match self.flaw_of(&chain, now) {
+            None if glocal_pki::names_host(end_entity, host) => return Ok(ServerCertVerified::assertion()),
+            None => {
+                format!("it is not for this host; {} must name the host as a subjectAltName does", self.wording.url)
+            }
+            Some(reason) => reason,
         };
         Err(Error::General(format!("the server's certificate is refused: {reason}")))
     }

@@ -11,6 +11,7 @@ use glocal_core::access::pem::is_open_to_everybody;
 use tokio_postgres::config::Host;
 use zeroize::Zeroizing;
 
+use super::wording::Wording;
 use crate::StoreError;
 use crate::limits::{DATABASE_HOSTS_MAX, PASSWORD_BYTES_MAX};
 
@@ -34,8 +35,8 @@ pub enum UrlError {
     #[error("does not begin with postgresql://; {FORM}")]
     Scheme,
     /// It has a password.
-    #[error("contains a password; put it into the file of stream_store_password_file")]
-    Password,
+    #[error("contains a password; put it into the file of {}", .0.password_file)]
+    Password(&'static Wording),
     /// It cannot be parsed.
     #[error("is malformed; {FORM}")]
     Malformed,
@@ -51,8 +52,8 @@ pub enum UrlError {
     )]
     UnknownParameter,
     /// It has this known parameter, and the text says what to do instead.
-    #[error("has the parameter '{0}', which a broker cannot follow; {1}")]
-    Parameter(String, &'static str),
+    #[error("has the parameter '{0}', which a {program} cannot follow; {1}", program = .2.program)]
+    Parameter(String, String, &'static Wording),
 }
 
 impl DatabaseUrl {
@@ -61,16 +62,24 @@ impl DatabaseUrl {
     /// # Errors
     /// [`UrlError`].
     pub fn parse(text: &str) -> Result<Self, UrlError> {
+        Self::parse_with(text, &Wording::CELL)
+    }
+
+    /// Works as [`Self::parse`], with other names in its errors.
+    ///
+    /// # Errors
+    /// [`UrlError`].
+    pub fn parse_with(text: &str, wording: &'static Wording) -> Result<Self, UrlError> {
         if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
             return Err(UrlError::Scheme);
         }
         if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
-            return Err(UrlError::Password);
+            return Err(UrlError::Password(wording));
         }
         let (text, parameters) = text.split_once('?').unwrap_or((text, ""));
         let mut binds_channel = false;
         for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
-            check_parameter(parameter)?;
+            check_parameter(parameter, wording)?;
             binds_channel |= parameter == "channel_binding=require";
         }
         let config: tokio_postgres::Config = text.parse().map_err(|_| UrlError::Malformed)?;
@@ -91,36 +100,47 @@ impl DatabaseUrl {
         }
         Ok(Self { role: role.to_owned(), hosts, database: database.to_owned(), binds_channel })
     }
+
+    /// Returns the hosts and the database, without the role.
+    #[must_use]
+    pub fn place(&self) -> String {
+        let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| show_host(host, *port)).collect();
+        format!("{}/{}", hosts.join(","), self.database)
+    }
 }
 
 /// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed list.
-fn check_parameter(parameter: &str) -> Result<(), UrlError> {
+fn check_parameter(parameter: &str, wording: &'static Wording) -> Result<(), UrlError> {
     let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-    let advice = match (name, value) {
+    let name_it_in = |setting: &str| format!("remove it, and name the file in {setting}");
+    let advice: &str = match (name, value) {
         ("sslmode", "require" | "verify-ca" | "verify-full")
         | ("ssl", "true")
         | ("channel_binding", "require" | "prefer")
         | ("target_session_attrs", "read-write" | "primary") => return Ok(()),
         ("sslmode" | "ssl", _) => "TLS is always used and verified, so write sslmode=verify-full, or remove it",
         ("channel_binding", _) => "write require or prefer, or remove it",
-        ("target_session_attrs", _) => "a broker always uses the host that accepts writes, so remove it",
-        ("password" | "passfile", _) => "remove it, and put the password into the file of stream_store_password_file",
-        ("sslrootcert", _) => "remove it, and name the file in stream_store_ca",
-        ("sslcert", _) => "remove it, and name the file in stream_store_client_certificate",
-        ("sslkey", _) => "remove it, and name the file in stream_store_client_key_file",
+        ("target_session_attrs", _) => {
+            &format!("a {} always uses the host that accepts writes, so remove it", wording.program)
+        }
+        ("password" | "passfile", _) => {
+            &format!("remove it, and put the password into the file of {}", wording.password_file)
+        }
+        ("sslrootcert", _) => &name_it_in(wording.ca),
+        ("sslcert", _) => &name_it_in(wording.certificate),
+        ("sslkey", _) => &name_it_in(wording.key_file),
         ("user" | "host" | "hostaddr" | "port" | "dbname", _) => FORM,
         ("application_name" | "connect_timeout" | "options" | "sslnegotiation" | "gssencmode" | "pgbouncer", _) => {
             "remove it"
         }
         _ => return Err(UrlError::UnknownParameter),
     };
-    Err(UrlError::Parameter(name.to_owned(), advice))
+    Err(UrlError::Parameter(name.to_owned(), advice.to_owned(), wording))
 }
 
 impl fmt::Display for DatabaseUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| show_host(host, *port)).collect();
-        write!(f, "postgresql://{}@{}/{}", self.role, hosts.join(","), self.database)
+        write!(f, "postgresql://{}@{}", self.role, self.place())
     }
 }
 
@@ -131,7 +151,7 @@ pub(super) fn show_host(host: &str, port: u16) -> String {
 /// Function that returns the settings of TLS, or the reason why it cannot.
 pub type TlsSource = Arc<dyn Fn() -> Result<rustls::ClientConfig, String> + Send + Sync>;
 
-/// Means to connect to the database of a cell. Each connection reads the files again, so a change needs no restart.
+/// Means to connect to a database. Each connection reads the files again, so a change needs no restart.
 #[derive(Clone)]
 pub struct Database {
     /// Role, servers and database.
@@ -140,6 +160,8 @@ pub struct Database {
     pub password_file: Option<PathBuf>,
     /// Settings of TLS. They must verify the server.
     pub tls: TlsSource,
+    /// Names of these settings.
+    pub wording: &'static Wording,
 }
 
 impl fmt::Debug for Database {
@@ -162,7 +184,8 @@ impl Database {
         let mut text = Zeroizing::new(Vec::with_capacity(PASSWORD_BYTES_MAX + 1));
         file.take(PASSWORD_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
         if is_open_to_everybody(mode) {
-            let advice = "run chmod 600 on it, or chmod 640 if the broker reads it through a group";
+            let advice =
+                format!("run chmod 600 on it, or chmod 640 if the {} reads it through a group", self.wording.program);
             return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
         }
         let length = text.iter().take_while(|byte| !matches!(byte, b'\r' | b'\n')).count();

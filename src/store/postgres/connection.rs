@@ -20,8 +20,9 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client, Config, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::failure::{CERTIFICATE_KEYS, Failure};
+use super::failure::{Failure, explain_login};
 use super::statement;
+use super::wording::Wording;
 use crate::limits::{HOST_ADDRESSES_MAX, LOOKUP_MS_MAX, SILENCE_MS_MAX, STATEMENT_PAUSE_MS};
 
 const SILENCE: Duration = Duration::from_millis(SILENCE_MS_MAX);
@@ -40,6 +41,7 @@ pub(super) fn look_up(host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> Re
 pub(super) struct Login {
     pub(super) config: Config,
     pub(super) tls: MakeRustlsConnect,
+    pub(super) wording: &'static Wording,
 }
 
 /// Step of connecting, after the look-up of the name.
@@ -181,25 +183,29 @@ async fn connect(
     Err(Failure::unsent(text.to_owned()))
 }
 
-/// Adds the next step to an error of the handshake or the login that has no message of PostgreSQL.
+/// Adds the next step to an error of the handshake or the login.
 fn refusal(error: tokio_postgres::Error, login: &Login, step: Step) -> Failure {
+    if let Some(text) = error.as_db_error().and_then(|answer| explain_login(answer, login.wording)) {
+        return Failure::unsent(text);
+    }
+    let Wording { password_file, certificate, key_file, .. } = login.wording;
     let of_socket = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     let of_tls = of_socket.and_then(io::Error::get_ref).and_then(|source| source.downcast_ref::<rustls::Error>());
     let is_own = of_socket.is_none() && error.as_db_error().is_none() && !error.is_closed();
     let advice = match of_tls {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            format!("; the server demands a client certificate: set {CERTIFICATE_KEYS}")
+            format!("; the server demands a client certificate: set {certificate} and {key_file}")
         }
         // Only the server can compare the key with a certificate of X.509 version 1.
         Some(rustls::Error::AlertReceived(AlertDescription::DecryptError)) if step == Step::Login => {
-            "; stream_store_client_key_file does not match the certificate, or its CA's signature is wrong".to_owned()
+            format!("; {key_file} does not match the certificate, or its CA's signature is wrong")
         }
         // In TLS 1.3, the verdict on the client's certificate follows the handshake.
         Some(rustls::Error::AlertReceived(_)) if step == Step::Login => {
-            "; the server has refused stream_store_client_certificate".to_owned()
+            format!("; the server has refused {certificate}")
         }
         _ if is_own && step == Step::Login && login.config.get_password().is_none() => {
-            "; if the server asks for a password, set stream_store_password_file".to_owned()
+            format!("; if the server asks for a password, set {password_file}")
         }
         _ => String::new(),
     };

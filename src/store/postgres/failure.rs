@@ -5,9 +5,8 @@ use tokio_postgres::Row;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::FromSql;
 
+use super::wording::Wording;
 use crate::StoreError;
-
-pub(super) const CERTIFICATE_KEYS: &str = "stream_store_client_certificate and stream_store_client_key_file";
 
 /// Reason why a statement has no result.
 #[derive(Clone, Debug)]
@@ -15,17 +14,19 @@ pub(super) struct Failure {
     pub(super) text: String,
     /// Code of the server's error.
     pub(super) code: Option<SqlState>,
+    /// The server's error itself.
+    pub(super) answer: Option<Box<DbError>>,
     /// True if the statement may have had its effect, or may still have it.
     pub(super) is_in_doubt: bool,
 }
 
 impl Failure {
     pub(super) const fn unsent(text: String) -> Self {
-        Self { text, code: None, is_in_doubt: false }
+        Self { text, code: None, answer: None, is_in_doubt: false }
     }
 
     pub(super) fn in_doubt(text: &str) -> Self {
-        Self { text: text.to_owned(), code: None, is_in_doubt: true }
+        Self { text: text.to_owned(), code: None, answer: None, is_in_doubt: true }
     }
 
     /// Returns true if the term of the statement is over, or if the database has lost commits.
@@ -54,7 +55,12 @@ impl From<tokio_postgres::Error> for Failure {
         // A server that ends the session may have committed. A pooler reports a lost server in class 08.
         let is_rolled_back =
             answer.parsed_severity() == Some(Severity::Error) && !answer.code().code().starts_with("08");
-        Self { text: explain(answer), code: Some(answer.code().clone()), is_in_doubt: !is_rolled_back }
+        Self {
+            text: explain(answer),
+            code: Some(answer.code().clone()),
+            answer: Some(Box::new(answer.clone())),
+            is_in_doubt: !is_rolled_back,
+        }
     }
 }
 
@@ -70,20 +76,6 @@ fn explain(error: &DbError) -> String {
         SqlState::UNDEFINED_FUNCTION | SqlState::UNDEFINED_TABLE => {
             "; the tables and functions of the cell are incomplete, so a restore is running or was not completed"
         }
-        SqlState::INVALID_PASSWORD => "; check the role in stream_store, and the content of stream_store_password_file",
-        // One code stands for all refusals of a login. The server's function tells them apart in every language.
-        SqlState::INVALID_AUTHORIZATION_SPECIFICATION => match error.routine() {
-            Some("InitializeSessionUserId") => "; the role in stream_store must exist, and needs LOGIN",
-            Some("auth_failed") => "; check pg_hba.conf; a client certificate needs the role as its common name",
-            _ => {
-                return format!(
-                    "{}; the role needs a 'hostssl' line in pg_hba.conf; if that asks for a client certificate, set \
-                     {CERTIFICATE_KEYS}",
-                    error.message()
-                );
-            }
-        },
-        SqlState::INVALID_CATALOG_NAME => "; check stream_store, or run CREATE DATABASE with the role as its OWNER",
         SqlState::INSUFFICIENT_PRIVILEGE | SqlState::INVALID_SCHEMA_NAME => {
             "; all brokers must use one role, which may create tables: make it the OWNER of the database"
         }
@@ -95,6 +87,31 @@ fn explain(error: &DbError) -> String {
         _ => "",
     };
     format!("{}{advice}", error.message())
+}
+
+/// Returns the server's message with the next step, if it has refused a login.
+pub(super) fn explain_login(error: &DbError, wording: &Wording) -> Option<String> {
+    let Wording { url, password_file, certificate, key_file, .. } = wording;
+    let advice = match *error.code() {
+        SqlState::INVALID_PASSWORD => format!("check the role in {url}, and the content of {password_file}"),
+        // One code stands for all refusals of a login. The server's function tells them apart in every language.
+        SqlState::INVALID_AUTHORIZATION_SPECIFICATION => match error.routine() {
+            Some("InitializeSessionUserId") => format!("the role in {url} must exist, and needs LOGIN"),
+            Some("auth_failed") => {
+                "check pg_hba.conf; a client certificate needs the role as its common name".to_owned()
+            }
+            _ => format!(
+                "the role needs a 'hostssl' line in pg_hba.conf; if that asks for a client certificate, set {certificate} and \
+                 {key_file}"
+            ),
+        },
+        SqlState::INVALID_CATALOG_NAME => format!("check {url}, or run CREATE DATABASE with the role as its OWNER"),
+        SqlState::INSUFFICIENT_PRIVILEGE => {
+            "the role needs the right CONNECT: make it the OWNER of the database".to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("{}; {advice}", error.message()))
 }
 
 /// Returns a column of a result.

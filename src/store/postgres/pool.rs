@@ -130,7 +130,7 @@ impl Pool {
         Ok(schema)
     }
 
-    fn run<T>(
+    pub(super) fn run<T>(
         &self,
         policy: &RetryPolicy<'_>,
         work: impl AsyncFn(&Client) -> Result<T, tokio_postgres::Error>,
@@ -211,7 +211,7 @@ impl Pool {
     }
 
     fn login(&self) -> Result<Login, Failure> {
-        let Database { url, tls, .. } = &self.database;
+        let Database { url, tls, wording, .. } = &self.database;
         let tls = MakeRustlsConnect::new(tls().map_err(Failure::unsent)?);
         let mut config = tokio_postgres::Config::new();
         config.user(&url.role).dbname(&url.database).application_name("glocal").ssl_mode(SslMode::Require);
@@ -221,7 +221,7 @@ impl Pool {
         if url.binds_channel {
             config.channel_binding(ChannelBinding::Require);
         }
-        Ok(Login { config, tls })
+        Ok(Login { config, tls, wording })
     }
 
     fn addresses(&self, host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> Result<Vec<SocketAddr>, Failure> {

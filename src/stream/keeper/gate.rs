@@ -27,12 +27,13 @@
 //! would act in its new place. All work also counts for the tenant's turns, see [`Keeper::take_cost`].
 //!
 //! `claims` guards the other way to get at messages: it decides which subjects a stream may take. `joins` guards the subjects
-//! under which a transform stores the messages of several names.
+//! under which a transform stores the messages of several names. `own` keeps a reader from the consumers of others.
 
 mod claims;
 mod headers;
 mod joins;
 mod moves;
+mod own;
 mod publishes;
 mod reads;
 mod sessions;
@@ -49,6 +50,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
 pub(super) use self::claims::{Claim, check_direct_mirror};
+pub(super) use self::own::listed_for;
 pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
 use super::bounds::budget::{Amount, Work};
 use super::bounds::ledger::AccountId;

@@ -127,6 +127,11 @@ pub trait Rights: Send + Sync {
         if self.may_read(filter) { Extent::All } else { Extent::Part }
     }
 
+    /// Returns true if a rule by purpose keeps the agent to its own consumers and streams.
+    fn keeps_to_own(&self) -> bool {
+        false
+    }
+
     /// Returns true if the tenant's rules let the agent write all names that a filter matches.
     fn writes_all(&self, filter: &RawFilter) -> bool {
         RawName::parse(filter.as_str().as_bytes()).is_ok_and(|name| self.may_write(name))

@@ -101,6 +101,9 @@ impl Request {
     /// Bit in the number of a run over a calm edge. While idle, its copy pauses between two requests.
     pub const CALM: u64 = 1 << 56;
 
+    /// Bit in the number of a run whose copy knows the header `Glocal-Origin`. Releases up to 0.8.0 count it for the size of a message.
+    pub const TAKES_ORIGIN: u64 = 1 << 55;
+
     /// Returns the payload of the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

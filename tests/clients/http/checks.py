@@ -232,6 +232,13 @@ def management():
     anna.ok("POST", f"{reader}/seek", {"seq": 500})
     [job] = anna.ok("POST", f"{reader}/next")
     assert job["seq"] == 500
+    first = anna.ok("GET", "streams/log/messages/500")
+    assert job["origin"] == first["origin"]
+    assert [first["origin"][key] for key in ("site", "stream", "seq", "time")] == ["home", "log", 500, first["time"]]
+    anna.ok("PUT", "streams/log-copy", {"sources": [{"name": "log", "opt_start_seq": 500}]})
+    wait_for("the copy begins", lambda: anna.state("log-copy")["messages"] > 0)
+    assert anna.ok("GET", "streams/log-copy/messages?batch=1")[0]["origin"] == first["origin"]
+    anna.ok("DELETE", "streams/log-copy")
     assert anna.ok("POST", "acks", [{"ack": job["ack"], "do": what} for what in ["progress", "nak"]]) == ["ok", "ok"]
     assert anna.ok("GET", f"{reader}/dead")["total"] == 1
     assert anna.ok("POST", f"{reader}/redrive")["redriven"] == 1

@@ -143,8 +143,8 @@ impl Stage {
         let request = self.streams.api_subject(&format!("DIRECT.GET.{stream}"));
         let headers = self.owner.request(&request, r#"{"seq":2,"batch":1}"#, PATIENCE).await.unwrap().headers();
         let facts = ["Stream", "Subject", "Sequence", "Time-Stamp", "Num-Pending", "Last-Sequence"];
-        let has_origin =
-            headers.iter().any(|(name, _)| ["Nats-Stream-Source", "Glocal-Path", "Glocal-Sender"].contains(&name));
+        let stamps = ["Nats-Stream-Source", "Glocal-Origin", "Glocal-Path", "Glocal-Sender"];
+        let has_origin = headers.iter().any(|(name, _)| stamps.contains(&name));
         !has_origin
             && facts.iter().all(|fact| {
                 let name = format!("Nats-{fact}");

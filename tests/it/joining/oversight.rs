@@ -162,7 +162,9 @@ fn a_broker_cannot_bill_a_tenant_that_it_does_not_serve() {
     let hq = &hub.machine;
     said(hq, "fabric add tenant beta --regions hq", 0);
     let today = glocal_core::usage::Day::of(glocal_node::trust::unix_now());
-    let record = format!("glocal-usage 1\nacme 0 1 555 0 0 0 0 0 0 -\nbeta 0 1 777 0 0 0 0 0 0 -\n= {today} 00000001 0 1 stopped\n");
+    let record = format!(
+        "glocal-usage 1\nacme 0 1 555 0 0 0 0 0 0 -\nbeta 0 1 777 0 0 0 0 0 0 -\n= {today} 00000001 0 1 stopped\n"
+    );
     let url = format!("https://{}/glocal/v1/node/usage", hub.enroll);
     assert_eq!(curl_as(&site, &["--data-binary", &record, &url]).trim(), "1");
 

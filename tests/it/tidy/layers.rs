@@ -22,6 +22,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ("src/stream/", "glocal-stream", &["glocal-core"]),
     ("src/migrate/", "glocal-migrate", &["glocal-core", "glocal-wire", "glocal-client", "glocal-stream"]),
     ("src/store/", "glocal-store", &["glocal-core", "glocal-stream"]),
+    ("src/forward/", "glocal-forward", &["glocal-core", "glocal-wire", "glocal-pki", "glocal-client", "glocal-store"]),
     (
         "src/node/",
         "glocal-node",
@@ -71,6 +72,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-controller",
             "glocal-load",
             "glocal-migrate",
+            "glocal-forward",
             "glocal-stream",
             "glocal-node",
         ],
@@ -88,6 +90,7 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
             "glocal-controller",
             "glocal-load",
             "glocal-migrate",
+            "glocal-forward",
             "glocal-node",
             "glocal-store",
             "glocal-cli",

@@ -207,6 +207,7 @@ mod tests {
             time: SystemTime::UNIX_EPOCH,
             headers: Headers::new(),
             payload: description.to_owned().into(),
+            origin: crate::Origin::new("OBJ_b", "$O.b.M.YS9i", 1, 0, None),
         };
         ObjectInfo::read("b", &message)
     }

@@ -47,6 +47,12 @@ impl AgentRule {
         Some(Self { region: owner.clone(), agent: owner, deny: false, write: false, filter, fleet: Fleet::default() })
     }
 
+    /// Returns true if the rule is only about reply subjects.
+    #[must_use]
+    pub fn is_for_replies(&self) -> bool {
+        self.filter.tokens().next() == Some(REPLY_TOKEN)
+    }
+
     /// Returns true for the rule of [`Self::confining`].
     #[must_use]
     pub fn is_confining(&self) -> bool {
@@ -215,8 +221,10 @@ impl<'c> Region<'c> {
         !is_denied && (self.is_open(write) || self.allowed(write).any(|allowed| allowed.matches(name)))
     }
 
+    /// Rules for reply subjects give a region nothing, because a reply crosses only as the answer to a request.
     fn allowed(self, write: bool) -> impl Iterator<Item = Filled<'c>> {
-        self.applying(write).filter(|rule| !rule.deny).filter_map(move |rule| rule.filled_for_all(self.name))
+        let gives = |rule: &&AgentRule| !rule.deny && !rule.is_for_replies();
+        self.applying(write).filter(gives).filter_map(move |rule| rule.filled_for_all(self.name))
     }
 
     fn applying(self, write: bool) -> impl Iterator<Item = &'c AgentRule> {

@@ -132,7 +132,7 @@ impl AgentRule {
 
     #[inline]
     fn filled_with<'r>(&'r self, region: Option<&'r str>, agent: Option<&'r str>) -> Option<Filled<'r>> {
-        if self.is_closing() {
+        if self.is_closing() || self.is_own_mark() {
             return None;
         }
         let mut filled = Filled::from(&self.filter);

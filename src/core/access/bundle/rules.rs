@@ -6,6 +6,7 @@ use std::fmt;
 use super::{AgentRule, Filled, Fleet, Grant, Section};
 use crate::access::identity::{Principal, Role};
 use crate::deny::Deny;
+use crate::home::explain_miss;
 use crate::mqtt::{is_session_name, ruled_filter, ruled_name};
 use crate::name::{Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use crate::time::UnixTime;
@@ -169,6 +170,15 @@ impl Section {
     ) -> Option<&'s AgentRule> {
         let matches = |rule: &&AgentRule| rule.filled(principal).is_some_and(|filled| filled.matches(name));
         self.allow_rules(principal, write).find(matches)
+    }
+
+    /// Explains why the allow rules refuse a name or filter, if they give all names below it.
+    #[must_use]
+    pub fn explain_refusal(&self, principal: &Principal, write: bool, name: &[u8]) -> Option<String> {
+        let below = RawFilter::parse(&[name, b".>"].concat()).ok()?;
+        let covers = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.covers(&below));
+        let explanation = explain_miss(below.as_str(), str::from_utf8(name).ok()?)?;
+        self.allow_rules(principal, write).any(covers).then(|| format!("the allowed filter {explanation}"))
     }
 
     /// Returns the part of a filter that each allow rule lets a principal read. The parts can overlap, and deny rules still apply.

@@ -38,6 +38,11 @@ impl Confined {
         self.confinement.region(name)
     }
 
+    /// Returns true if this broker is confined, and another one is outside its region.
+    pub(super) fn is_outwards(&self, broker: BrokerIndex) -> bool {
+        self.regions.get(&self.own).is_some_and(|own| self.regions.get(&broker) != Some(own))
+    }
+
     /// Returns a confined region by its name.
     pub(crate) fn region(&self, name: &Label) -> Option<Region<'_>> {
         self.confinement.region(name)

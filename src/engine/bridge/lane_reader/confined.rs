@@ -12,7 +12,7 @@ use glocal_wire::control::{Control, Routed};
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::confined::{is_reply, may_control, may_leave};
+use crate::deliver::confined::{is_reply, is_unasked, may_control, may_leave};
 use crate::message::{Message, TargetGroups};
 
 use crate::shared::Shared;
@@ -22,7 +22,7 @@ use crate::shared::Shared;
 pub(super) fn admit(
     shared: &Shared,
     confined: &Confined,
-    mut targets: impl Iterator<Item = BrokerIndex>,
+    mut targets: impl Iterator<Item = BrokerIndex> + Clone,
     message: &Message<'_>,
     now: Time,
     batch: &mut Batch,
@@ -35,7 +35,8 @@ pub(super) fn admit(
     }
     let Some(region) = confined.region_of(origin) else { return true };
 
-    if !may_leave(shared, confined, region, message) {
+    let is_target = targets.clone().any(|target| target == shared.own);
+    if !may_leave(shared, confined, region, message) || (is_target && is_unasked(region, message, now)) {
         let targets: SmallVec<[_; 2]> = targets.map(TargetGroups::plain).collect();
         batch.refuse(&targets, message, DropReason::Confined);
         if let Some(origin) = shared.brokers().name(origin) {

@@ -276,7 +276,7 @@ impl Lane {
             }
         }
         // Other brokers come first, because the delivery here may pause and continues without them.
-        relay_to(shared, &routes, onward, message, batch);
+        relay_to(shared, &routes, onward, message, turn.now, batch);
         let Some(here) = here else { return Ok(targets) };
         if message.seal.is_none() {
             self.accept(bytes, here, message, source, turn)?;

@@ -75,7 +75,7 @@ pub(super) fn for_brokers(
         keep_request(publisher.shared, requester, message, brokers, now, batch);
     }
     let targets = brokers.drain(..).map(|broker| TargetGroups { counts: broker.counts(), ..broker.target }).collect();
-    relay_to(publisher.shared, &found.routes, targets, message, batch)
+    relay_to(publisher.shared, &found.routes, targets, message, now, batch)
 }
 
 /// Stores a message in a reliable class until the brokers acknowledge it, and collects the copies that may be sent now. Empties
@@ -110,7 +110,7 @@ pub(super) fn acknowledged(
     let with_steps = brokers.drain(..).zip(steps);
     let targets = with_steps.filter_map(|(broker, step)| Some(TargetGroups { step: step?, ..broker.target })).collect();
     // Between brokers, the sequence number is that of the flow and not that of the session.
-    relay_to(shared, routes, targets, &Message { seq, ..*message }, batch);
+    relay_to(shared, routes, targets, &Message { seq, ..*message }, now, batch);
 }
 
 /// Removes the brokers for which nobody waits and which have no room for `bytes`, and counts their copies as lost.

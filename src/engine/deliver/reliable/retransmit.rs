@@ -326,7 +326,7 @@ impl Retransmitter<'_> {
         let groups = sending.groups.iter().collect();
         let target = TargetGroups { groups, step: sending.step, ..TargetGroups::plain(sending.target) };
         let routes = Arc::clone(self.tenant.table().routes());
-        relay_to(self.shared, &routes, SmallVec::from_iter([target]), &message, self.batch);
+        relay_to(self.shared, &routes, SmallVec::from_iter([target]), &message, self.now, self.batch);
     }
 
     /// Chooses another member of a group. Prefers a local member and delivers to it at once. Otherwise returns the
@@ -496,7 +496,7 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
 
     // NATS clients expect a status message on the reply subject. Other subscribers of that subject do not get it.
     let Ok(raw) = RawName::parse(message.reply) else { return };
-    if tenant.section().check_delivery(requester.session.principal(), raw).is_err() {
+    if tenant.section().check_answer(requester.session.principal(), raw).is_err() {
         return;
     }
     let table = tenant.table();

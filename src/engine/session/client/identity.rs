@@ -40,9 +40,11 @@ impl Identity {
     }
 
     /// Returns the prefix of the session's reply subjects. It has the session's own name if only owners may read
-    /// replies, and `random` otherwise.
+    /// replies, or if the rules keep this client to its own ones. Otherwise it has `random`.
     pub(crate) fn inbox_prefix(&self, random: u64) -> String {
-        let owner_only = self.tenant().is_some_and(|tenant| tenant.section().owner_only_replies);
+        let section = self.tenant().map(|tenant| tenant.section());
+        let owner_only =
+            section.is_some_and(|section| section.owner_only_replies || section.keeps_to_own(&self.principal));
         match self.principal.named().filter(|_| owner_only) {
             Some((region, agent)) => format!("_INBOX.{region}.{agent}."),
             None => format!("_INBOX.{random:016x}."),
@@ -56,12 +58,18 @@ impl Identity {
             tenant.counters().deny(access, reason);
         }
         let line = DenyLine { access, destination: name, principal: &self.principal, reason };
-        if let Some(line) = tenant.and_then(|tenant| line.within_limit(&tenant, now)) {
+        if let Some(line) = tenant.as_ref().and_then(|tenant| line.within_limit(tenant, now)) {
             effects.denials.push(line);
             let access = if access == Access::Read { "read" } else { "write" };
             effects.events.push(Event::Denied { access, subject: Escaped(name).to_string(), code: reason.code() });
         }
-        reason.text(self.principal.tenant().as_str())
+        let text = reason.text(self.principal.tenant().as_str());
+        let tenant = tenant.filter(|_| reason == Deny::NotInAllowList);
+        let write = access == Access::Write;
+        match tenant.and_then(|tenant| tenant.section().explain_refusal(&self.principal, write, name)) {
+            Some(explanation) => format!("{text}; {explanation}"),
+            None => text,
+        }
     }
 
     pub(super) fn log_allowance(&self, access: Access, name: &[u8], rule: &Rule, effects: &mut Effects) {

@@ -23,6 +23,13 @@ impl StreamConfig {
         self.name.starts_with("KV_") || self.name.starts_with("OBJ_")
     }
 
+    /// Returns true if the stream gets no messages but its own publishes and those of its sites, under their own subjects.
+    pub(crate) fn collects_only_sites(&self) -> bool {
+        let is_of_sites =
+            |source: &Origin| source.is_of_all_sites() && source.name == self.name && source.rules().eq([(">", "")]);
+        self.is_at_sites() && self.subject_transform.is_none() && self.origins().all(is_of_sites)
+    }
+
     /// Refuses a mark on a stream whose messages would not reach the home, or the sites.
     pub(crate) fn check_mark(&self, is_at_home: bool) -> Result<(), ApiError> {
         let name = &self.name;

@@ -10,6 +10,7 @@ use glocal_core::time::Time;
 use super::priority::Pin;
 use super::pull::Pulls;
 use crate::config::AckPolicy;
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::bounds::survey::Surveyed;
 use crate::keeper::copies::origin::Run;
 use crate::keeper::reading::latest::Chosen;
@@ -24,6 +25,8 @@ pub(in crate::keeper) struct Consumer {
     pub(in crate::keeper) id: ConsumerId,
     pub(in crate::keeper) row: ConsumerRow,
     pub(in crate::keeper) filters: Arc<[RawFilter]>,
+    /// Client that has made it, if that was since the start.
+    pub(in crate::keeper) creator: Option<AccountId>,
     pub(in crate::keeper) position: PositionRow,
     /// Lower bound for the sequence of the first pending message. It is unknown if it is not above the position.
     pub(in crate::keeper) next_match: u64,
@@ -100,6 +103,7 @@ impl Consumer {
             id,
             row,
             filters: filters.into(),
+            creator: None,
             position: PositionRow::default(),
             next_match: 0,
             is_seeking: false,

@@ -60,7 +60,7 @@ impl Keeper {
         let letter = self.admit_letter(id, message, &facts, !is_deleted)?;
 
         // Letters may exceed the quota a little, so that a full tenant can still get rid of failed messages.
-        self.check_room(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
+        self.check_room_of_moved(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
         self.append(&letter, Entry::default())?;
         self.note_moved(letter.stream());
         self.finish(id, seq)
@@ -128,7 +128,7 @@ impl Keeper {
         // The limits of the target must see the effects of the letter before this one.
         done!(self.settle(target)?);
         // The message is smaller than its letter, so the quota does not apply.
-        self.check_room(target, admission.message(), Allowance::credit(u64::MAX))?;
+        self.check_room_of_moved(target, admission.message(), Allowance::credit(u64::MAX))?;
         self.prepare_removal(stream, seq)?;
         self.append(&admission, Entry::default())?;
         self.note_moved(target);

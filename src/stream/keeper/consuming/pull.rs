@@ -95,7 +95,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
-        let refusal = match self.catalog.consumer_id(stream, consumer) {
+        let refusal = match self.find_consumer(stream, consumer, &*operation.rights) {
             Ok(id) if check_api_level(operation).is_ok() => return self.pull(id, operation, &operation.payload),
             Ok(_) => Answer::status(to, StatusLine::ApiLevel.line()),
             Err(_) => Answer::no_responders(to, &operation.subject),
@@ -187,7 +187,7 @@ impl Keeper {
     pub(in crate::keeper) fn check_rights(&mut self, id: ConsumerId, rights: &dyn Rights) -> Result<(), ApiError> {
         let stream = self.catalog.stream(id.stream)?;
         let consumer = self.catalog.consumer(id)?;
-        let filters = if consumer.filters.is_empty() { &*stream.filters } else { &consumer.filters };
+        let filters = if consumer.filters.is_empty() { stream.read_filters() } else { &consumer.filters };
         self.cache.visit(4 * filters.len());
         check_filters_in(stream, rights, filters)
     }

@@ -3,12 +3,16 @@
 //! The edge has let the requests and batches pass unread. The site's name comes from the broker at which they have entered, and never from
 //! their payload.
 
+use bytes::Bytes;
 use glocal_core::access::bundle::Region;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawName, SiteName};
+use glocal_core::origin::{ORIGIN_HEADER, Stamp};
 use glocal_core::sender;
 
-use crate::config::StreamConfig;
+use crate::config::{StreamConfig, literal};
+use crate::keeper::publishing::headers::without;
+use crate::keeper::requests::answers::rewrite;
 use crate::keeper::{Keeper, Owner, Rights, Sites};
 use crate::protocol::{Message, Mode, Request, Want};
 
@@ -70,7 +74,9 @@ impl Keeper {
         creator: &dyn Rights,
     ) -> Result<(), ApiError> {
         let own = self.store_name();
-        let Some(region) = self.sites.own_region().filter(|_| store != own && !config.is_at_sites()) else { return Ok(()) };
+        let Some(region) = self.sites.own_region().filter(|_| store != own && !config.is_at_sites()) else {
+            return Ok(());
+        };
         self.check_reached(store)?;
         if region.has_client(creator.author().name()) { Ok(()) } else { Err(only_own_clients(own)) }
     }
@@ -98,7 +104,8 @@ impl Keeper {
         }
     }
 
-    /// Checks a message that was copied from the store `from`. Returns it without its sender, if a confined site has named a stranger.
+    /// Checks a message that was copied from the store `from`. Returns it without a sender or an origin that a confined site
+    /// may not claim.
     ///
     /// The site may have acknowledged it under older rules. So a refusal stops the copy, and skips nothing.
     pub(in crate::keeper) fn check_copied(&self, from: &str, message: Message) -> Result<Message, ApiError> {
@@ -111,7 +118,19 @@ impl Keeper {
             )));
         }
         let forged = sender::without(&message.headers).filter(|_| !sender::names_only(region, &message.headers));
-        Ok(Message { headers: forged.map_or(message.headers, Into::into), ..message })
+        let headers = forged.map_or(message.headers, Into::into);
+        Ok(Message { headers: with_own_origin(&headers, from, region), ..message })
+    }
+}
+
+/// Returns headers whose origin, if they have one, names the confined `site` and a subject that its clients may write.
+fn with_own_origin(block: &Bytes, site: &str, region: Region<'_>) -> Bytes {
+    let rest = without(block, &[ORIGIN_HEADER]);
+    let is_own = |stamp: &Stamp<'_>| literal(stamp.subject).is_some_and(|name| region.may_store(name));
+    match Stamp::of(block).filter(is_own) {
+        // Another name is no reason to change the identity, because the site may have been renamed.
+        Some(stamp) => rewrite(&rest, &[(ORIGIN_HEADER, &Stamp { store: site, ..stamp }.to_string())], &[]),
+        None => rest,
     }
 }
 

@@ -8,12 +8,18 @@ use bytes::Bytes;
 use glocal_core::home::{EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX};
+use glocal_core::origin::{ORIGIN_HEADER, Stamp, split_place};
 use glocal_core::sender;
 
+use crate::keeper::Sites;
 use crate::keeper::publishing::headers::{raw_value, value_in, without, without_sender};
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::requests::answers::rewrite;
 
+/// Headers that a source adds.
+const STAMPS: [&str; 3] = [ORIGIN_HEADER, SOURCE_HEADER, PATH_HEADER];
+/// Size of a header's line without its name and value.
+const LINE_FRAME_BYTES: usize = ": \r\n".len();
 /// Header of a copied message whose own headers have left no room for the path.
 const DROPPED_HEADER: &str = "Glocal-Headers-Dropped";
 /// Text between two streams of a path. No name has a space.
@@ -59,25 +65,41 @@ impl Path {
         self.0.join(SEPARATOR).replace(char::is_control, " ")
     }
 
-    /// Adds the path to the headers of a copied message. `place` is the value of `Nats-Stream-Source`.
-    pub(in crate::keeper) fn stamp(&self, block: &[u8], place: &str) -> Bytes {
-        const FRAME_BYTES: usize = SOURCE_HEADER.len() + PATH_HEADER.len() + 20;
-        let path = self.text();
-        let facts = [(SOURCE_HEADER, place), (PATH_HEADER, &path), (DROPPED_HEADER, "true")];
-        let [stamps @ .., _] = &facts;
-        if block.len() + place.len() + path.len() + FRAME_BYTES <= HEADERS_BYTES_MAX {
-            return rewrite(block, stamps, &[]);
+    /// Returns the stream and the store at which the last `count` entries begin. A confined site can invent the entries before its own.
+    pub(in crate::keeper) fn beginning(&self, count: usize, sites: &Sites) -> Option<(&str, &str)> {
+        let mut first = None;
+        for (stream, store) in self.0.iter().rev().take(count).map_while(|place| split_place(place)) {
+            first = Some((stream, store));
+            if sites.confined(store).is_some() {
+                break;
+            }
+        }
+        first
+    }
+
+    /// Adds the path and the origin to the headers of a copied message. `place` is the value of `Nats-Stream-Source`.
+    pub(in crate::keeper) fn stamp(&self, block: &Bytes, place: &str, origin: Stamp<'_>) -> Bytes {
+        let own = without(block, &STAMPS);
+        let (origin, path) = (origin.to_string(), self.text());
+        let [origin, place, path] = [(ORIGIN_HEADER, &*origin), (SOURCE_HEADER, place), (PATH_HEADER, &*path)];
+        // The origin says nearly all that the place says, so the place gives way before the publisher's headers do.
+        for facts in [&[origin, place, path][..], &[origin, path]] {
+            let added: usize = facts.iter().map(|(name, value)| name.len() + value.len() + LINE_FRAME_BYTES).sum();
+            if own.len() + added <= HEADERS_BYTES_MAX {
+                return rewrite(&own, facts, &[]);
+            }
         }
         // Stopping the copy instead would let any publisher hold up all later messages.
+        let dropped = (DROPPED_HEADER, "true");
         let kept = sender::read(block).and_then(|name| sender::with(&[], name)).unwrap_or_default();
-        let short = rewrite(&kept, &facts, &[]);
-        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite(&kept, &[(DROPPED_HEADER, "true")], &[]) }
+        let short = rewrite(&kept, &[origin, place, path, dropped], &[]);
+        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite(&kept, &[dropped], &[]) }
     }
 }
 
 /// Returns the headers of a stored message without those that stores have added.
 pub(in crate::keeper) fn without_stamps(block: &Bytes) -> Bytes {
-    without_sender(without(block, &[SOURCE_HEADER, PATH_HEADER]))
+    without_sender(without(block, &STAMPS))
 }
 
 /// Refuses a publish that is meant for another store than `own`.
@@ -95,7 +117,9 @@ mod tests {
 
     #[test]
     fn no_line_of_a_client_continues_the_path() {
-        let stamped = Path(vec!["R@plant".to_owned()]).stamp(b"NATS/1.0\r\n , R@south: x\r\nA: 1\r\n\r\n", "R 1");
-        assert_eq!(stamped, "NATS/1.0\r\nNats-Stream-Source: R 1\r\nGlocal-Path: R@plant\r\nA: 1\r\n\r\n");
+        let block = Bytes::from("NATS/1.0\r\n , R@south: x\r\nA: 1\r\n\r\n");
+        let origin = Stamp { ns: 9, seq: 1, stream: "R", store: "plant", subject: "r" };
+        let stamped = Path(vec!["R@plant".to_owned()]).stamp(&block, "R 1", origin);
+        assert!(stamped.ends_with(b"Nats-Stream-Source: R 1\r\nGlocal-Path: R@plant\r\nA: 1\r\n\r\n"), "{stamped:?}");
     }
 }

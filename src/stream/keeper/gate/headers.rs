@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
+use glocal_core::origin::{ORIGIN_HEADER, Stamp};
 
 use crate::keeper::publishing::directives::{Header, STALLED};
 use crate::keeper::publishing::headers::{without, without_sender, without_status};
@@ -22,30 +23,37 @@ pub(super) fn of_client(block: &Bytes) -> Bytes {
     if block.is_empty() {
         return Bytes::new();
     }
-    let reserved = [SOURCE_HEADER, PATH_HEADER, EXPECTED_SITE_HEADER, Header::DeadSender.name(), STALLED];
+    let reserved =
+        [ORIGIN_HEADER, SOURCE_HEADER, PATH_HEADER, EXPECTED_SITE_HEADER, Header::DeadSender.name(), STALLED];
     without_sender(without(&without_status(block), &reserved))
 }
 
-/// A migration keeps all headers but the claims of a sender, and the one that would make readers publish.
+/// A migration keeps the headers that a mirror keeps, but no claim of a sender.
 pub(super) fn of_migrated(block: &Bytes) -> Bytes {
-    without_sender(without_status(&without(block, &[Header::DeadSender.name(), STALLED])))
+    without_sender(without_status(&without(&of_mirrored(block), &[Header::DeadSender.name()])))
 }
 
+/// Removes the header that would make readers publish, and an origin that a store of release 0.8.0 has taken from a client.
 pub(super) fn of_mirrored(block: &Bytes) -> Bytes {
-    without(block, &[STALLED])
+    without(block, if Stamp::is_in(block) { &[STALLED] } else { &[STALLED, ORIGIN_HEADER] })
 }
 
 pub(super) fn of_sourced(block: &Bytes) -> Bytes {
-    dropping(&of_mirrored(block), &["Nats-Expected-", "Nats-Rollup", ACKS_HEADER])
+    dropping(&without(block, &[STALLED]), &["Nats-Expected-", "Nats-Rollup", ACKS_HEADER])
 }
 
 pub(super) fn of_republished(block: &Bytes) -> Bytes {
-    dropping(&of_mirrored(block), &SPENT)
+    dropping(&without(block, &[STALLED, ORIGIN_HEADER]), &SPENT)
 }
 
 /// Returns the headers of a message that becomes a dead letter, or goes back to its own stream, with `facts` in front.
 pub(super) fn of_letter(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
     rewrite(block, facts, &["Nats-Rollup", OF_LETTER])
+}
+
+/// Removes the origin of a dead letter that was copied itself. It is not that of the message in the letter.
+pub(super) fn of_opened(block: &Bytes) -> Bytes {
+    if Stamp::of(block).is_some() { without(block, &[ORIGIN_HEADER]) } else { of_mirrored(block) }
 }
 
 /// Returns the headers of a dead letter that enters another stream than the one that has given it up.

@@ -122,9 +122,9 @@ impl Keeper {
             headers::of_redirected(&letter.headers)
         } else if facts.has_line(Header::DeadSender) {
             let author = facts.text(Header::DeadSender).map(|author| (SENDER_HEADER, author));
-            headers::of_letter(&without_sender(letter.headers.clone()), author.as_slice())
+            headers::of_letter(&without_sender(headers::of_opened(&letter.headers)), author.as_slice())
         } else {
-            headers::of_letter(&letter.headers, &[])
+            headers::of_letter(&headers::of_opened(&letter.headers), &[])
         };
         let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
         let message = self.with_writer(stream, message, rights)?;

@@ -1,7 +1,9 @@
 //! Parses the message headers that instruct a stream, such as `Nats-TTL` and `Nats-Rollup`. This is their only parser, so the
 //! authorisation in `gate` checks the same values that take effect.
 
-use glocal_core::home::{ACKS_HEADER, BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER, PATH_HEADER};
+use glocal_core::home::{
+    ACKS_HEADER, BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER, DEAD_SUBJECT_HEADER, PATH_HEADER,
+};
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::RESPONSE_HEADER;
 
@@ -53,7 +55,7 @@ headers! {
     BatchSequence = BATCH_SEQUENCE_HEADER,
     BatchCommit = BATCH_COMMIT_HEADER,
     Acks = ACKS_HEADER,
-    DeadSubject = "Glocal-Dead-Subject",
+    DeadSubject = DEAD_SUBJECT_HEADER,
     DeadStream = "Glocal-Dead-Stream",
     DeadSender = "Glocal-Dead-Sender",
     DeadRedrive = "Glocal-Dead-Redrive",

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use glocal_core::home::PATH_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::OUTBOX_BYTES_MAX;
+use glocal_core::origin::ORIGIN_HEADER;
 use glocal_core::time::Time;
 
 use super::directives::{Directives, Header};
+use super::headers::without;
 use super::room::Allowance;
 use crate::clock::text_of;
 use crate::keeper::bounds::expiry::Ttl;
@@ -125,7 +127,8 @@ impl Keeper {
             (PATH_HEADER, &path.text()),
         ];
         let facts: Vec<_> = facts.into_iter().chain(is_bare.then_some(("Nats-Msg-Size", size.as_str()))).collect();
-        let headers = rewrite(message.headers(), &facts, &[]);
+        // A republished message is a new one, and may lack the payload. So it must not have the identity of the stored one.
+        let headers = rewrite(&without(message.headers(), &[ORIGIN_HEADER]), &facts, &[]);
         if is_bare {
             message.drop_payload();
         }

@@ -126,6 +126,17 @@ impl Keeper {
         self.check_shape(stream, &Shape::of(message), allowance)
     }
 
+    /// Checks all limits for a message that becomes a dead letter, or returns from one. See [`Shape::of_copied`].
+    pub(in crate::keeper) fn check_room_of_moved(
+        &mut self,
+        stream: StreamId,
+        message: &Stored,
+        allowance: Allowance,
+    ) -> Result<(), StepError> {
+        self.check_writer(stream, message)?;
+        self.check_shape(stream, &Shape::of_copied(message, &message.headers), allowance)
+    }
+
     /// Checks the limits of the stream, of the tenant and of the disk. Notes a refusal for the operator.
     pub(in crate::keeper) fn check_shape(
         &mut self,

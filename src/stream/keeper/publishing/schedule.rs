@@ -9,6 +9,7 @@ use glocal_core::jetstream::duration_ns;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 use glocal_core::name::RawName;
+use glocal_core::origin::ORIGIN_HEADER;
 use jiff::tz::TimeZone;
 
 use super::directives::{Directives, Header};
@@ -25,7 +26,8 @@ use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
 /// Beginnings of the headers that the copy does not get.
-const DROPPED: [&str; 5] = ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup"];
+const DROPPED: [&str; 6] =
+    ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup", ORIGIN_HEADER];
 
 /// First byte of the row of a schedule. The name of its publisher follows, except in rows of releases up to 0.6.0.
 const PUBLISHES: u8 = 0;

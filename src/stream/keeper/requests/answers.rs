@@ -1,10 +1,12 @@
 //! Builds the JSON responses and status messages of the JetStream API.
 
 use bytes::Bytes;
+use glocal_core::home::PATH_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::stored::Notice;
 use glocal_core::name::RawName;
+use glocal_core::origin::{self, ORIGIN_HEADER, Stamp};
 use glocal_core::sender::{self, SENDER_HEADER};
 use serde_json::{Value, json};
 
@@ -190,9 +192,12 @@ pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: 
     if out.len() + 2 > HEADERS_BYTES_MAX {
         out.truncate(facts_end);
         // Otherwise a publisher could hide behind large headers.
-        let line = sender::read(block).map(|name| format!("{SENDER_HEADER}: {name}\r\n")).unwrap_or_default();
-        if facts_end + line.len() + 2 <= HEADERS_BYTES_MAX {
-            out.extend_from_slice(line.as_bytes());
+        let sender = sender::read(block).map(|name| format!("{SENDER_HEADER}: {name}\r\n"));
+        let origin = origin_lines(block).filter(|_| !dropped.contains(&ORIGIN_HEADER));
+        for lines in sender.into_iter().chain(origin) {
+            if out.len() + lines.len() + 2 <= HEADERS_BYTES_MAX {
+                out.extend_from_slice(lines.as_bytes());
+            }
         }
     }
     if out == FIRST_LINE {
@@ -200,4 +205,11 @@ pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: 
     }
     out.extend_from_slice(b"\r\n");
     out.into()
+}
+
+/// Returns the lines that give a copied message its identity.
+fn origin_lines(block: &[u8]) -> Option<String> {
+    let stamp = Stamp::of(block)?;
+    let (_, path) = origin::lines(block).find(|(name, _)| *name == PATH_HEADER)?;
+    Some(format!("{ORIGIN_HEADER}: {stamp}\r\n{PATH_HEADER}: {path}\r\n"))
 }

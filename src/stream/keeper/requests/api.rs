@@ -112,7 +112,9 @@ impl Keeper {
             ["STREAM", "CREATE", name] => self.create_stream(name, operation),
             ["STREAM", "UPDATE", name] => self.update_stream(name, operation),
             ["STREAM", "INFO", name] => self.describe_stream(name, &query()?, operation),
-            ["STREAM", kind @ ("NAMES" | "LIST")] => self.list_streams(kind == "NAMES", &query()?).map(Progress::Done),
+            ["STREAM", kind @ ("NAMES" | "LIST")] => {
+                self.list_streams(kind == "NAMES", &query()?, &*operation.rights).map(Progress::Done)
+            }
             ["STREAM", "DELETE", name] => self.delete_stream(name, operation),
             ["STREAM", "PURGE", name] => self.purge(name, operation),
             ["STREAM", "REDRIVE", name] => self.redrive_letters(name, operation),
@@ -128,7 +130,7 @@ impl Keeper {
                 self.list_consumers(stream, kind == "NAMES", query()?.offset)
             }
             ["CONSUMER", action, stream, name] => {
-                self.consumer_request(action, self.catalog.consumer_id(stream, name)?, operation)
+                self.consumer_request(action, self.find_consumer(stream, name, &*operation.rights)?, operation)
             }
             _ => Err(ApiError::bad_request().into()),
         }

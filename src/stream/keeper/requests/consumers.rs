@@ -3,6 +3,8 @@
 use std::num::NonZero;
 use std::sync::Arc;
 
+use glocal_core::access::bundle::Extent;
+use glocal_core::home::explain_miss;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
 use glocal_core::name::RawFilter;
@@ -19,11 +21,12 @@ use crate::config::{
     unknown_metadata, unknown_settings,
 };
 use crate::keeper::bounds::budget::{Amount, Work};
+use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::reading::search::Search;
 use crate::keeper::state::catalog::{Stream, config_bytes};
-use crate::keeper::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::keeper::{ConsumerId, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::rows::{ConsumerRow, Entry, Pending};
 
@@ -128,7 +131,11 @@ impl Keeper {
                 id
             }
             Some(id) => id,
-            None => done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?),
+            None => {
+                let id = done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?);
+                self.catalog.consumer_mut(id)?.creator = Some(AccountId::of_sender(&*operation.rights));
+                id
+            }
         };
         self.adopt_letters(id, &*operation.rights, is_changed)?;
         Ok(Progress::Done((id, ignored)))
@@ -153,6 +160,7 @@ impl Keeper {
         let mut config = self.read_consumer_config(stream, &request.config, rest)?;
         let filters = config.filters()?;
         let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
+        self.check_watcher(name, &config, old.map(|old| old.id), &*operation.rights)?;
         if let Ok(id) = self.catalog.stream_id(name) {
             self.check_bucket_name(id, &filters)?;
         }
@@ -620,10 +628,14 @@ pub(super) fn check_reach(
     operation: &Operation,
 ) -> Result<(), ApiError> {
     let is_inside = |filter| kept.contains(filter) || stream.filters.iter().any(|subject| subject.overlaps(filter));
-    if !filters.iter().all(is_inside) {
-        return Err(ApiError::filter_outside());
+    if let Some(filter) = filters.iter().find(|filter| !is_inside(*filter)) {
+        let explanation = stream.filters.iter().find_map(|subject| explain_miss(filter.as_str(), subject.as_str()));
+        let explanation = explanation.unwrap_or_else(|| format!("'{filter}' matches no subject of the stream"));
+        return Err(explained(ApiError::filter_outside(), &explanation));
     }
-    check_filters_in(stream, &*operation.rights, if filters.is_empty() { &stream.filters } else { filters })?;
+    let read = if filters.is_empty() { stream.read_filters() } else { filters };
+    check_filters_in(stream, &*operation.rights, read)
+        .map_err(|error| explain_refusal(error, read, &*operation.rights))?;
 
     // The gate checks each dead letter again, but only here can the agent be told.
     if let Some(subject) = config.dead_letter().and_then(literal)
@@ -635,6 +647,23 @@ pub(super) fn check_reach(
         return Err(ApiError::not_permitted());
     }
     Ok(())
+}
+
+/// Adds the cause to a refusal, if the sender may read all names below one of the filters, but not this one.
+fn explain_refusal(error: ApiError, filters: &[RawFilter], rights: &dyn Rights) -> ApiError {
+    let is_readable = |filter: &RawFilter| rights.readable(filter) == Extent::All;
+    let explanation = filters.iter().find(|filter| !is_readable(filter)).and_then(|filter| {
+        let below = RawFilter::parse(format!("{filter}.>").as_bytes()).ok().filter(is_readable)?;
+        explain_miss(below.as_str(), filter.as_str())
+    });
+    match explanation {
+        Some(text) => explained(error, &format!("the allowed filter {text}, which the consumer reads, too")),
+        None => error,
+    }
+}
+
+fn explained(error: ApiError, explanation: &str) -> ApiError {
+    ApiError { description: format!("{}: {explanation}", error.description), ..error }
 }
 
 /// Returns the reason why a consumer cannot get a new configuration, if there is one.

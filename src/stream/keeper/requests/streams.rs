@@ -17,7 +17,7 @@ use super::draft::Draft;
 use super::patch::{patch_in, patched_stream};
 use crate::clock::text_of;
 use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_metadata, unknown_settings};
-use crate::keeper::gate::check_direct_mirror;
+use crate::keeper::gate::{check_direct_mirror, listed_for};
 use crate::keeper::publishing::mapping::mapping_agent;
 use crate::keeper::reading::search::{Search, check_filters, check_subject, optional_filter};
 use crate::keeper::retained::check_configurable;
@@ -445,7 +445,12 @@ impl Keeper {
         Ok(Progress::Done(search.sequences.iter().copied().chain(last_gap).take(room).collect()))
     }
 
-    pub(in crate::keeper) fn list_streams(&mut self, names_only: bool, query: &Query) -> Result<Value, StepError> {
+    pub(in crate::keeper) fn list_streams(
+        &mut self,
+        names_only: bool,
+        query: &Query,
+        rights: &dyn Rights,
+    ) -> Result<Value, StepError> {
         let wanted = optional_filter(&query.subject)?;
         let fits = |stream: &Stream| {
             wanted.iter().all(|wanted| stream.subjects().iter().any(|one| subject_overlaps(one, wanted)))
@@ -454,7 +459,9 @@ impl Keeper {
         // Clients look for an object store by its subjects, and a mirror has none.
         let is_stored = present().any(|(_, stream)| fits(stream));
         let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));
+        let is_listed = listed_for(rights);
         let streams = present().filter(|(_, stream)| fits(stream) || is_mirrored(stream));
+        let streams = streams.filter(|(_, stream)| is_listed(&stream.row.config.name));
         let mut streams: Vec<_> = streams.map(|(stream_id, stream)| (&stream.row.config.name, *stream_id)).collect();
         streams.sort_unstable();
         self.cache.visit(4 * self.catalog.filters.len() + self.catalog.consumers.len());

@@ -88,6 +88,16 @@ impl Stream {
         self.row.config.subjects_in(&self.filters)
     }
 
+    /// Returns the filters that a client must be allowed to read for a consumer of the whole stream. The sites of a stream at every site
+    /// store its own subjects, although it collects from them without a filter. Each delivery is checked, too.
+    pub(in crate::keeper) fn read_filters(&self) -> &[RawFilter] {
+        if self.row.config.collects_only_sites() && !self.subjects().is_empty() {
+            self.subjects()
+        } else {
+            &self.filters
+        }
+    }
+
     /// Returns the rule of `subject_transform`.
     pub(in crate::keeper) fn renaming(&self) -> Option<&Transform> {
         self.mappings.as_ref()?.input.as_ref()

@@ -10,7 +10,7 @@ use super::*;
 use crate::protocol::{Request, Want};
 
 /// Lets each region write `r.<region>.>` and read `o.<region>.>`, and everybody write the `more` names.
-fn confine(stores: &mut Stores, is_confined: bool, more: &[&str]) {
+pub(super) fn confine(stores: &mut Stores, is_confined: bool, more: &[&str]) {
     let broker = |region: &str| NodeId::parse(&format!("{region}/b")).unwrap();
     let rule = |write, names: &str| {
         let filter = RawFilter::parse(names.as_bytes()).unwrap();

@@ -167,10 +167,15 @@ fn a_source_ignores_what_its_messages_ask_for_and_stamps_them() {
     stores.send(PLANT, "r.a", asking, "copied");
     stores.send(PLANT, "r.b", "Nats-TTL: 1\r\nNats-Stream-Source: forged", "brief");
     let headers: Vec<_> = stores.stored(HOME, "R").into_iter().map(|(_, message)| message.headers).collect();
+    let stamps = |seq: usize, subject: &str| {
+        let ns = stores.stored(PLANT, "R")[seq - 1].1.ns;
+        let origin = format!("Glocal-Origin: {ns} {seq} R@plant {subject}");
+        format!("{origin}\r\nNats-Stream-Source: R:plant {seq} > > {subject}\r\nGlocal-Path: R@plant")
+    };
     let expected = [
-        "Nats-Msg-Id: 1",
-        "Nats-Stream-Source: R:plant 1 > > r.a\r\nGlocal-Path: R@plant\r\nNats-Msg-Id: 1",
-        "Nats-Stream-Source: R:plant 2 > > r.b\r\nGlocal-Path: R@plant\r\nNats-TTL: 1",
+        "Nats-Msg-Id: 1".to_owned(),
+        format!("{}\r\nNats-Msg-Id: 1", stamps(1, "r.a")),
+        format!("{}\r\nNats-TTL: 1", stamps(2, "r.b")),
     ];
     assert_eq!(headers, expected.map(|lines| format!("NATS/1.0\r\n{lines}\r\n\r\n")));
     stores.pass(1100);

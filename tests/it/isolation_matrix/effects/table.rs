@@ -164,6 +164,7 @@ const INERT: &[&str] = &[
     "Glocal-Mqtt-Response: $JS.API.STREAM.DELETE.#",
     "Glocal-Mqtt-Retain: 1",
     "Glocal-Mqtt-Writer: 1 1 1 1",
+    "Glocal-Origin: forged",
     "Glocal-Path: forged",
     "Glocal-Sender: forged",
     "Glocal-Tell: stale",

@@ -57,6 +57,7 @@ fn a_region_has_the_rights_of_all_its_clients_and_no_others() {
         ("", true, "$MQTT.retained.readings.plant.any.x", true),
         ("", true, "readings.south.press.x", false),
         ("", true, "orders.plant.press.x", false),
+        ("allow write _INBOX.> - -", true, "_INBOX.x", false),
         ("", true, "$JS.API.STREAM.PURGE.readings", false),
         ("", false, "orders.plant.any.x", true),
         ("", false, "orders.south.press.x", false),

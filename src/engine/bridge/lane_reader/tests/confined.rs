@@ -2,6 +2,7 @@
 //! it must pass.
 
 use glocal_core::access::bundle::{AgentRule, Fleet, Site, StreamTerms};
+use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::name::SiteName;
 use glocal_wire::control::{Control, Delivered, Overflowed, Unsendable};
 use glocal_wire::data::{DataHead, DataKind};
@@ -24,6 +25,7 @@ fn hub(is_confined: bool) -> Node {
     tenant.set_sites(vec![Site::new(SiteName::parse("plant").unwrap(), node(NODES[2]))]);
     tenant.rules = vec![
         rule(true, "readings.{region}.{agent}"),
+        rule(true, "_INBOX.>"),
         rule(false, "orders.{region}.{agent}"),
         of_admin(true),
         of_admin(false),
@@ -62,9 +64,8 @@ const ANSWER: Sent<'_> = Sent { name: "_INBOX.x", shown: Some(""), ..STORE };
 const ADMIN: Sent<'_> = Sent { sender: "tenantA/region-a/admin", ..PRESS };
 
 impl Sent<'_> {
-    /// Returns true if the hub passes it on, when it comes over an edge.
-    fn passes(self, hub: &mut Node, edge: usize) -> bool {
-        let (origin, target) = if edge == TO_B { (REGION_B, REGION_A) } else { (REGION_A, REGION_B) };
+    /// Gives it to the hub over an edge.
+    fn arrives(self, hub: &mut Node, edge: usize, [origin, target]: [u32; 2], class: Class) {
         let mut names = self.sender.split('/').map(str::to_owned);
         let (tenant, region, agent) = (names.next().unwrap(), names.next(), names.next());
         let uid = if region.is_some() { "0" } else { "-" }.to_owned();
@@ -73,15 +74,21 @@ impl Sent<'_> {
         let mut ext = ExtBuilder::new();
         ext.origin(origin).incarnation(7).sender(SENDER).groups_only(self.groups_only).shown(self.shown);
         ext.targets().target(target);
-        ext.steps([0]).incarnations([7]);
-        let head = DataHead { hops: 1, seq: Some(1), ..DataHead::new(DataKind::Relay, Some(Class::Ctrl)) };
+        if class.is_reliable() {
+            ext.steps([0]).incarnations([7]);
+        }
+        let head = DataHead { hops: 1, seq: Some(1), ..DataHead::new(DataKind::Relay, Some(class)) };
         let [name, reply, headers] = [self.name, self.reply, self.headers].map(str::as_bytes);
         head.encode_into(&mut lane, ext.bytes().unwrap(), name, reply, headers, b"p").unwrap();
+        let mut reader = hub.reader(edge);
+        arrive(hub, &mut reader, &slice(1, Some((class, "tenantA")), &lane)).unwrap();
+    }
 
+    /// Returns true if the hub passes it on, when it comes over an edge.
+    fn passes(self, hub: &mut Node, edge: usize) -> bool {
         let relayed = |hub: &Node| hub.tenant("tenantA").counters().class(Class::Ctrl).relayed_out.value();
         let (relayed_before, dropped_before) = (relayed(hub), drops(hub, "tenantA", DropReason::Confined));
-        let mut reader = hub.reader(edge);
-        arrive(hub, &mut reader, &slice(1, Some((Class::Ctrl, "tenantA")), &lane)).unwrap();
+        self.arrives(hub, edge, if edge == TO_B { [REGION_B, REGION_A] } else { [REGION_A, REGION_B] }, Class::Ctrl);
         let has_passed = relayed(hub) > relayed_before;
         assert_eq!(drops(hub, "tenantA", DropReason::Confined) - dropped_before, u64::from(!has_passed), "{self:?}");
         assert_eq!(hub.link(edge).edge().refused.value(), 0, "no violation of the protocol");
@@ -136,6 +143,7 @@ fn the_store_of_a_site_only_answers_and_copies_from_the_home() {
         Sent { name: "$JS.home.API.GLOCAL.COPY.KV_config", reply: "$JS.FC.COPY.1", ..STORE },
         ANSWER,
         Sent { name: "$JS.FC.COPY.1", ..ANSWER },
+        Sent { shown: Some("$KV.config.speed"), reply: "$JS.ACK.KV_config.C.1.2.3.4.5", ..ANSWER },
         Sent { shown: Some("readings.region-b.press"), reply: "$JS.ACK.plant._.S.C.1.2.3.4.5", ..ANSWER },
     ];
     let forbidden = [
@@ -186,4 +194,22 @@ fn a_site_cannot_end_or_slow_the_messages_for_others() {
             .unwrap();
         assert_eq!(drops(&hub, "tenantA", DropReason::Confined), u64::from(is_confined && !is_allowed), "{control:?}");
     }
+}
+
+#[test]
+fn a_client_of_a_site_answers_only_the_requests_that_went_there() {
+    let mut hub = hub(true);
+    let mut admin = hub.client("tenantA", "admin");
+    admin.say(&mut hub, subscribe(1, "_INBOX.>"));
+    // This route leads the order to the site, as the subscription of a device would.
+    let route = ReplyRoute { origin: BrokerIndex(REGION_B), token: 0 };
+    hub.tenant("tenantA").remember_reply("orders.region-b.press", route, NOW);
+    admin.send(&mut hub, &publish(None, None, "orders.region-b.press", "_INBOX.asked", b""));
+    admin.send(&mut hub, &publish(None, None, "orders.region-a.press", "_INBOX.other", b""));
+
+    for name in ["_INBOX.other", "_INBOX.guessed", "_INBOX.asked"] {
+        Sent { name, ..PRESS }.arrives(&mut hub, TO_B, [REGION_B, GLOBAL], Class::Live);
+    }
+    assert_eq!(messages(&admin.read()), ["_INBOX.asked=p"]);
+    assert_eq!(drops(&hub, "tenantA", DropReason::Confined), 2);
 }

@@ -5,17 +5,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
+use glocal_core::origin::ORIGIN_HEADER;
 use glocal_core::time::Time;
 use serde_json::json;
 
 use super::run::{Cursor, Draft, Run, answers};
 use crate::clock::earliest;
-use crate::config::Retention;
+use crate::config::{Retention, limit};
+use crate::keeper::publishing::headers::without;
 use crate::keeper::publishing::messages::READ_AHEAD;
+use crate::keeper::publishing::room::Shape;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::requests::answers::error_json;
 use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
-use crate::protocol::{CopyBatch, Life, MatchCount, Message, Mode, Position, Report};
+use crate::protocol::{CopyBatch, Life, MatchCount, Message, Mode, Position, Report, Request};
 use crate::rows::{Entry, Stored};
 
 /// Cost of the encoding of a batch without contents, see [`Keeper::take_cost`].
@@ -142,6 +145,7 @@ impl Keeper {
 
         let rights = self.draft_rights(id)?;
         let message = Self::release_to_copy(message, &*rights);
+        let message = message.map(|message| self.fitted_to_copy(id, message)).transpose()?;
         let message =
             message.map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
         let run = self.served_run(id)?;
@@ -160,6 +164,20 @@ impl Keeper {
         draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;
         self.pass_unsent(id, seq)?;
         Ok(Progress::Done(()))
+    }
+
+    /// Removes the origin from a message for a copy of release 0.8.0, if that is a source or could find the message too large.
+    fn fitted_to_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.run.as_ref().is_some_and(|run| run.number & Request::TAKES_ORIGIN != 0) {
+            return Ok(message);
+        }
+        let bytes_max = limit(self.catalog.stream(id.stream)?.row.config.max_msg_size).unwrap_or(u64::MAX);
+        let fits = Shape::of(&message).content_bytes <= bytes_max.min(self.quota.payload_bytes.into());
+        if fits && !consumer.is_of_source() {
+            return Ok(message);
+        }
+        Ok(Stored { headers: without(&message.headers, &[ORIGIN_HEADER]), ..message })
     }
 
     /// Moves the cursor up to the next matching message, and returns it.

@@ -12,6 +12,7 @@ use glocal_core::limits::{
     METERED_REST_MS,
 };
 use glocal_core::name::RawName;
+use glocal_core::origin::Stamp;
 use glocal_core::time::Time;
 use serde_json::json;
 
@@ -23,7 +24,7 @@ use crate::keeper::copies::path::{Path, PathVerdict};
 use crate::keeper::gate::Stop;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
-use crate::keeper::{CopyState, Keeper, Owner, Progress, SourceId, StepError, done};
+use crate::keeper::{CopyState, Keeper, Owner, Progress, Sites, SourceId, StepError, done};
 use crate::key::Kind;
 use crate::protocol::{CopyBatch, Message, Mode, Position, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
@@ -262,7 +263,8 @@ impl Keeper {
         };
         let destination = if transform.renames() { transform.to.as_str() } else { ">" };
         let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
-        let headers = path.stamp(&message.headers, &place);
+        let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, &self.sites));
+        let headers = path.stamp(&message.headers, &place, origin.ok_or_else(ApiError::bad_request)?);
         let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload.clone() };
         if self.catalog.stream(id.stream)?.row.config.allow_msg_counter
             && !done!(self.add_copied_counter(id.stream, &mut stored, &name, &message.subject)?)
@@ -399,6 +401,15 @@ impl Keeper {
         self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts, None);
         Ok(())
     }
+}
+
+/// Returns the stamp for the first copy of a message. `path` ends with the source's origin.
+fn first_stamp<'a>(message: &'a Message, path: &'a Path, source: &Source, sites: &Sites) -> Option<Stamp<'a>> {
+    // Mirrors keep the sequences and times of the stream at their beginning.
+    let (stream, _) = path.beginning(source.upstream.len() + 1, sites)?;
+    // A source of release 0.8.0 has kept neither, but its path still names the first site.
+    let (_, store) = path.beginning(usize::MAX, sites)?;
+    Some(Stamp { ns: message.ns, seq: message.seq, stream, store, subject: &message.subject })
 }
 
 /// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have filtered.

@@ -274,7 +274,8 @@ impl Keeper {
         };
         let takes_packed = if self.quota.compresses { Request::TAKES_PACKED } else { 0 };
         let of_marked = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
-        let number = self.next_request_number() | Request::TAKES_OUTLOOK | takes_packed | pace | of_marked;
+        let takes = Request::TAKES_OUTLOOK | Request::TAKES_ORIGIN | takes_packed;
+        let number = self.next_request_number() | takes | pace | of_marked;
         let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
         let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
         self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));

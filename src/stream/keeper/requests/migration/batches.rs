@@ -9,6 +9,7 @@ use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::gate::name_of;
 use crate::keeper::publishing::directives::{Directives, Header};
+use crate::keeper::publishing::room::Shape;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::{Message, MigrationBatch};
@@ -125,7 +126,7 @@ impl Keeper {
     }
 
     fn check_quota(&self, message: &Stored) -> Result<(), ApiError> {
-        if message.headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
+        if Shape::of_copied(message, &message.headers).content_bytes > self.quota.payload_bytes.into() {
             Err(ApiError::message_too_large())
         } else if self.catalog.tenant.bytes + message.size() > self.quota.bytes {
             let reason = format!("the tenant's quota of {} bytes is used up", self.quota.bytes);

@@ -1,6 +1,6 @@
-//! Prints the events of `glocal forward`, as lines for people or as JSON.
+//! Counts the messages of a forward, and words its events, as lines for people and as JSON.
 //!
-//! The receiver chooses the texts of its refusals. So their length and their number are limited here, and they are escaped.
+//! The receiver chooses the texts of its refusals. So their length and their number are limited here.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -11,9 +11,8 @@ use glocal_wire::mqtt::names::topic_warning;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::losses::Lost;
-use crate::failure::hint_of;
-use crate::output::{Out, complain, counted};
+use crate::host::{Host, Problem};
+use crate::losses::Lost;
 
 /// Interval of the line about a backlog.
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -27,15 +26,16 @@ const CAUSE_CHARS: usize = 500;
 
 /// End of a forward that an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(crate) enum Side {
     Source,
     Receiver,
 }
 
 /// Counters and output of the command.
-#[derive(Default)]
-pub(super) struct Log {
-    is_json: bool,
+pub(crate) struct Log<'h> {
+    pub(crate) host: &'h dyn Host,
+    /// True if the consumer has no subject for dead letters, so that a message which is given up only stays in its log.
+    lacks_letters: Cell<bool>,
     forwarded: Cell<u64>,
     duplicates: Cell<u64>,
     skipped: Cell<u64>,
@@ -55,8 +55,8 @@ pub(super) struct Log {
 }
 
 /// Tells the user once why something waits, and when it continues.
-pub(super) struct Notice<'l> {
-    log: &'l Log,
+pub(crate) struct Notice<'l> {
+    log: &'l Log<'l>,
     side: Side,
     /// Line for the end of the wait.
     relief: String,
@@ -66,17 +66,31 @@ pub(super) struct Notice<'l> {
     paid_at: Cell<Instant>,
 }
 
-impl Log {
-    pub(super) fn new(is_json: bool) -> Self {
-        Self { is_json, ..Self::default() }
+impl<'h> Log<'h> {
+    pub(crate) fn new(host: &'h dyn Host) -> Self {
+        Self {
+            host,
+            lacks_letters: Cell::default(),
+            forwarded: Cell::default(),
+            duplicates: Cell::default(),
+            skipped: Cell::default(),
+            dead: Cell::default(),
+            missed: Cell::default(),
+            maybe_missed: Cell::default(),
+            tells_loss_at: Cell::default(),
+            largest_bytes: Cell::default(),
+            receiver_bytes: Cell::default(),
+            backlog: Cell::default(),
+            explained: RefCell::default(),
+        }
     }
 
-    pub(super) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
+    pub(crate) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
         Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
     }
 
     /// Warns of filters that look like those of MQTT. They are valid, but match nothing that a device has published. Returns the first.
-    pub(super) fn warn_of_topics(&self, filters: &[RawFilter]) -> Option<String> {
+    pub(crate) fn warn_of_topics(&self, filters: &[RawFilter]) -> Option<String> {
         let is_topic = |text: &&str| (text.contains('/') && !text.contains('.')) || topic_warning(text).is_some();
         let topics: Vec<_> = filters.iter().map(RawFilter::as_str).filter(is_topic).collect();
         for filter in &topics {
@@ -87,7 +101,7 @@ impl Log {
     }
 
     /// Notes the size of the largest message of the source, or that which the receiver takes. Warns if the first would not cross.
-    pub(super) fn note_size_limit(&self, side: Side, bytes: u64) {
+    pub(crate) fn note_size_limit(&self, side: Side, bytes: u64) {
         if side == Side::Source { &self.largest_bytes } else { &self.receiver_bytes }.set(Some(bytes));
         let (Some(largest), Some(max_payload)) = (self.largest_bytes.get(), self.receiver_bytes.get()) else { return };
         self.largest_bytes.take();
@@ -101,13 +115,16 @@ impl Log {
         }
     }
 
-    pub(super) fn warn_of_lost_ttl(&self) {
-        let line = "the receiver's stream allows no time to live, so it keeps such messages as long as all others";
+    pub(crate) fn warn_of_lost_ttl(&self) {
+        self.warn("the receiver's stream allows no time to live, so it keeps such messages as long as all others");
+    }
+
+    pub(crate) fn warn(&self, line: &str) {
         self.emit("warning", line, json!({ "event": "warning", "cause": line }));
     }
 
     /// Counts messages that the stream has deleted before they crossed.
-    pub(super) fn lost(&self, lost: Lost) {
+    pub(crate) fn lost(&self, lost: Lost) {
         self.missed.set(self.missed.get() + lost.missed);
         self.maybe_missed.set(self.maybe_missed.get() + lost.maybe_missed);
         let now = Instant::now();
@@ -120,7 +137,7 @@ impl Log {
     }
 
     /// Returns true if a message has not reached the receiver, or may not have.
-    pub(super) fn has_losses(&self) -> bool {
+    pub(crate) fn has_losses(&self) -> bool {
         self.dead.get() + self.missed.get() + self.maybe_missed.get() > 0
     }
 
@@ -130,24 +147,28 @@ impl Log {
     }
 
     /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.
-    pub(super) fn started(&self, stream: &str, consumer: &str, receiver: &str, backlog: u64) {
+    pub(crate) fn started(&self, stream: &str, consumer: &str, receiver: &str, backlog: u64) {
         self.backlog.set(backlog);
         let waiting = counted(backlog, "message");
         let line = format!("forwarding {stream} to {receiver}; the consumer {consumer} has {waiting} to send");
         self.emit("note", &line, json!({ "event": "started", "consumer": consumer, "backlog": backlog }));
     }
 
-    pub(super) fn set_backlog(&self, backlog: u64) {
+    pub(crate) fn set_lacks_letters(&self, lacks_letters: bool) {
+        self.lacks_letters.set(lacks_letters);
+    }
+
+    pub(crate) fn set_backlog(&self, backlog: u64) {
         self.backlog.set(backlog);
     }
 
-    pub(super) fn forwarded(&self, is_duplicate: bool) {
+    pub(crate) fn forwarded(&self, is_duplicate: bool) {
         let counter = if is_duplicate { &self.duplicates } else { &self.forwarded };
         counter.set(counter.get() + 1);
     }
 
     /// Counts a message that does not cross, and explains the first one of each kind.
-    pub(super) fn skipped(&self, seq: u64, reason: &'static str) {
+    pub(crate) fn skipped(&self, seq: u64, reason: &'static str) {
         self.skipped.set(self.skipped.get() + 1);
         if self.explained.borrow().contains(&reason) {
             return;
@@ -157,14 +178,15 @@ impl Log {
         self.emit("note", &line, json!({ "event": "skipped", "seq": seq, "reason": reason }));
     }
 
-    pub(super) fn dead(&self, seq: u64, reason: &str) {
+    pub(crate) fn dead(&self, seq: u64, reason: &str) {
         self.dead.set(self.dead.get() + 1);
-        let line = format!("message {seq} is a dead letter: {reason}");
+        let fate = if self.lacks_letters.get() { "is left out, and stays in its stream" } else { "is a dead letter" };
+        let line = format!("message {seq} {fate}: {reason}");
         self.emit("warning", &line, json!({ "event": "dead", "seq": seq, "reason": reason }));
     }
 
     /// Shows the counters from time to time, while the command works off a backlog.
-    pub(super) async fn show_progress(&self) -> Infallible {
+    pub(crate) async fn show_progress(&self) -> Infallible {
         loop {
             let before = self.forwarded.get();
             tokio::time::sleep(PROGRESS).await;
@@ -176,14 +198,15 @@ impl Log {
     }
 
     /// Tells the counters at the end. `unconfirmed` messages were delivered, and wait for the next start.
-    pub(super) fn stopped(&self, unconfirmed: usize) {
+    pub(crate) fn stopped(&self, unconfirmed: usize) {
         self.backlog.set(self.backlog.get() + unconfirmed as u64);
         self.emit("note", &self.summary(), self.counters("stopped"));
     }
 
     fn summary(&self) -> String {
         let mut line = format!("forwarded {}", counted(self.forwarded.get(), "message"));
-        for (counter, noun) in [(&self.duplicates, "duplicate"), (&self.skipped, "skip"), (&self.dead, "dead letter")] {
+        let dead = if self.lacks_letters.get() { "refusal" } else { "dead letter" };
+        for (counter, noun) in [(&self.duplicates, "duplicate"), (&self.skipped, "skip"), (&self.dead, dead)] {
             if counter.get() > 0 {
                 line = format!("{line}, {}", counted(counter.get(), noun));
             }
@@ -205,22 +228,16 @@ impl Log {
     }
 
     fn emit(&self, kind: &str, line: &str, event: Value) {
-        if !self.is_json {
-            return complain(kind, line);
-        }
-        let mut out = Out::new();
-        // The messages matter more than a reader of the events that has gone.
-        let _ = out.json(&event).and_then(|()| out.flush());
+        self.host.tell(kind, line, &event);
     }
 }
 
 impl Notice<'_> {
     /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause that the rate limit suppresses is
     /// printed later.
-    pub(super) fn waits(&self, about: &str, error: &anyhow::Error) {
-        let cause = shortened(&format!("{about}: {error:#}"));
-        let hint = hint_of(error);
-        let event = json!({ "event": "waiting", "side": self.side.name(), "cause": cause, "hint": hint });
+    pub(crate) fn waits(&self, about: &str, problem: &Problem) {
+        let cause = shortened(&format!("{about}: {problem}"));
+        let event = json!({ "event": "waiting", "side": self.side.name(), "cause": cause, "hint": problem.hint });
         let now = Instant::now();
         if self.told.borrow().as_ref() == Some(&event) || self.paid_at.get() > now + CAUSE_BURST {
             return;
@@ -228,13 +245,15 @@ impl Notice<'_> {
         self.paid_at.set(self.paid_at.get().max(now) + CAUSE_INTERVAL);
         self.told.replace(Some(event.clone()));
         self.log.emit("waiting", &cause, event);
-        if let Some(hint) = hint.filter(|_| !self.log.is_json) {
-            complain("hint", hint);
-        }
+    }
+
+    /// Returns true if the user knows of a wait.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.told.borrow().is_some()
     }
 
     /// Tells that the wait is over, if the user knows of it.
-    pub(super) fn ends(&self) {
+    pub(crate) fn ends(&self) {
         if self.told.take().is_some() {
             self.log.emit("note", &self.relief, json!({ "event": "continuing", "side": self.side.name() }));
         }
@@ -250,8 +269,13 @@ impl Side {
     }
 }
 
+/// Returns a number and a noun in the matching form, such as `2 messages`.
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Cuts a text that may contain the words of the receiver.
-pub(super) fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     match text.char_indices().nth(CAUSE_CHARS).and_then(|(end, _)| text.get(..end)) {
         Some(beginning) => format!("{beginning}…"),
         None => text.to_owned(),

@@ -1,22 +1,22 @@
 //! Finds or creates the durable consumer that keeps the position of `glocal forward`. It never takes over a consumer with another
 //! purpose without `--update`.
+//!
+//! A forward to a table also takes a consumer that is *declared*, as by the tenant's file, and leaves it as it is. So its client needs no
+//! right to make or change consumers.
 
 use std::time::SystemTime;
 
-use anyhow::anyhow;
 use glocal_client::{AckPolicy, ConsumerConfig, ConsumerInfo, ErrorKind, Retention, StreamError, StreamInfo, Streams};
-use glocal_core::jetstream::SYNC_KEY;
+use glocal_core::jetstream::{SCHEDULES_SUFFIX, SYNC_KEY};
 use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::is_special;
 use glocal_core::text::{hex, shell_word};
 use serde_json::Value;
 
-use super::losses::Survey;
-use super::queue::LEASE;
-use super::route::{FabricTenant, Prefix};
-use crate::failure::with_hint;
-use crate::stream::schedules_of;
-use crate::usage;
+use crate::host::Problem;
+use crate::losses::Survey;
+use crate::queue::LEASE;
+use crate::route::{FabricTenant, Prefix};
 
 /// Key in the metadata of a consumer for a root of the receiver. Two fabrics may have tenants of the same name.
 const ROOT_KEY: &str = "forward_root";
@@ -24,54 +24,57 @@ const ROOT_KEY: &str = "forward_root";
 /// delivery at that time follows it.
 const COUNTED_KEY: &str = "forward_counted";
 
+/// The tenant that receives the messages, or `None` for a table.
+pub(crate) type To<'t> = Option<&'t FabricTenant>;
+
 /// The consumer that the user has asked for.
-pub(super) struct Wanted {
-    pub(super) stream: String,
-    pub(super) site: Option<String>,
-    pub(super) name: String,
+pub(crate) struct Wanted {
+    pub(crate) stream: String,
+    pub(crate) site: Option<String>,
+    pub(crate) name: String,
     /// True if the user has chosen the name.
-    pub(super) is_named: bool,
-    pub(super) prefix: Option<Prefix>,
+    pub(crate) is_named: bool,
+    pub(crate) prefix: Option<Prefix>,
     /// Empty for the whole stream.
-    pub(super) filters: Vec<String>,
+    pub(crate) filters: Vec<String>,
     /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get a part.
-    pub(super) purpose: String,
-    pub(super) may_update: bool,
+    pub(crate) purpose: String,
+    pub(crate) may_update: bool,
     /// Creation time of the stream in which the command has last used the consumer.
-    pub(super) used_in: Option<SystemTime>,
+    pub(crate) used_in: Option<SystemTime>,
     /// A filter that has the form of MQTT.
-    pub(super) mistaken: Option<String>,
+    pub(crate) mistaken: Option<String>,
 }
 
 /// A consumer that is ready for use.
-pub(super) struct Consumer {
-    pub(super) info: ConsumerInfo,
+pub(crate) struct Consumer {
+    pub(crate) info: ConsumerInfo,
     /// Its stream, a moment earlier.
-    pub(super) stream: StreamInfo,
+    pub(crate) stream: StreamInfo,
 }
 
 impl Consumer {
     /// Returns true if an acknowledgement deletes the message.
-    pub(super) fn is_of_queue(&self) -> bool {
+    pub(crate) fn is_of_queue(&self) -> bool {
         self.stream.config.retention == Retention::WorkQueue
     }
 
-    pub(super) fn is_filtered(&self) -> bool {
+    pub(crate) fn is_filtered(&self) -> bool {
         self.info.config.filters().next().is_some()
     }
 
     /// Returns a limit of the stream, if it has one.
-    pub(super) fn limit(&self, key: &str) -> Option<u64> {
+    pub(crate) fn limit(&self, key: &str) -> Option<u64> {
         self.stream.json().get("config")?.get(key)?.as_u64().filter(|limit| *limit > 0)
     }
 
     /// Returns false if gaps show nothing: other consumers make them, by finishing jobs that no limit could delete.
-    pub(super) fn shows_losses(&self) -> bool {
+    pub(crate) fn shows_losses(&self) -> bool {
         let has_limits = ["max_age", "max_msgs", "max_bytes"].iter().any(|key| self.limit(key).is_some());
         !self.is_filtered() || self.stream.config.retention == Retention::Limits || has_limits
     }
 
-    pub(super) fn survey(&self) -> Survey {
+    pub(crate) fn survey(&self) -> Survey {
         let Self { info, stream } = self;
         Survey {
             first_seq: stream.state.first_seq,
@@ -108,9 +111,9 @@ impl Consumer {
     }
 
     /// Notes how far the losses are counted, so that the next run does not count them again. It does so if the note fails.
-    pub(super) async fn note_counted(&self, streams: &Streams, seq: u64) {
+    pub(crate) async fn note_counted(&self, streams: &Streams, seq: u64) {
         let note = (seq, self.info.delivered.consumer_seq);
-        if self.noted() != Some(note) {
+        if self.noted() != Some(note) && !is_declared(&self.info.config) {
             let config = self.info.config.clone().metadata(COUNTED_KEY, format!("{} {}", note.0, note.1));
             let _ = streams.update_consumer(&self.info.stream_name, &config).await;
         }
@@ -118,13 +121,13 @@ impl Consumer {
 }
 
 /// Reason why the source delivers nothing.
-pub(super) enum Trouble {
+pub(crate) enum Trouble {
     /// It may pass by itself, or by a change at the broker.
     Passing(StreamError),
     /// Somebody has stopped the consumer on purpose.
-    Held(anyhow::Error),
+    Held(Problem),
     /// The user must change the command.
-    Lasting(anyhow::Error),
+    Lasting(Problem),
 }
 
 impl From<StreamError> for Trouble {
@@ -135,15 +138,17 @@ impl From<StreamError> for Trouble {
 
 impl Wanted {
     /// Returns the stream in words for the user.
-    pub(super) fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         let site = self.site.as_ref().map(|site| format!(" at {site}")).unwrap_or_default();
         format!("stream {}{site}", self.stream)
     }
 
     /// Finds, makes or updates the consumer.
-    pub(super) async fn ensure(&mut self, streams: &Streams, to: &FabricTenant) -> Result<Consumer, Trouble> {
+    pub(crate) async fn ensure(&mut self, streams: &Streams, to: To<'_>) -> Result<Consumer, Trouble> {
         let stream = streams.stream_info(&self.stream).await?;
-        self.check_subjects(&stream).map_err(Trouble::Lasting)?;
+        if to.is_some() {
+            self.check_subjects(&stream).map_err(Trouble::Lasting)?;
+        }
         let answer = match streams.consumer_info(&self.stream, &self.name).await {
             Ok(old) => match self.difference(&old.config, &stream, to) {
                 None => Ok(old),
@@ -152,9 +157,9 @@ impl Wanted {
                     streams.update_consumer(&self.stream, &self.config(old.config, &stream, to)).await
                 }
                 Some(difference) => {
-                    let error = anyhow!("the consumer {} of {} exists, and {difference}", self.name, self.title());
+                    let cause = format!("the consumer {} of {} exists, and {difference}", self.name, self.title());
                     let hint = "give this forward its own with --consumer NAME, or change that one with --update";
-                    return Err(Trouble::Lasting(with_hint(error, hint)));
+                    return Err(Trouble::Lasting(Problem::new(cause, hint)));
                 }
             },
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
@@ -167,9 +172,9 @@ impl Wanted {
             Err(error) => Err(error),
         };
         let info = answer.map_err(|error| self.trouble(error))?;
-        if !is_safe(&info.config) {
-            let error = anyhow!("the consumer {} of {} could lose messages", self.name, self.title());
-            return Err(Trouble::Lasting(with_hint(error, "give this forward its own with --consumer NAME")));
+        if !is_safe(&info.config, &stream, to) {
+            let cause = format!("the consumer {} of {} could lose messages", self.name, self.title());
+            return Err(Trouble::Lasting(Problem::new(cause, "give this forward its own with --consumer NAME")));
         }
         // `--update` applies only once. Two running forwards with different filters would otherwise change the consumer back and forth for
         // ever.
@@ -179,22 +184,22 @@ impl Wanted {
     }
 
     /// Refuses a stream from which nothing could cross as the user expects.
-    fn check_subjects(&self, stream: &StreamInfo) -> anyhow::Result<()> {
+    fn check_subjects(&self, stream: &StreamInfo) -> Result<(), Problem> {
         let subjects = &stream.config.subjects;
         if subjects.is_empty() {
             return Ok(());
         }
         if subjects.iter().all(|subject| is_special(subject)) {
-            let error = anyhow!("{} has only names of the broker, which never cross", self.title());
-            return Err(with_hint(error, "buckets, retained messages and advisories stay in their tenant"));
+            let cause = format!("{} has only names of the broker, which never cross", self.title());
+            return Err(Problem::new(cause, "buckets, retained messages and advisories stay in their tenant"));
         }
         // Sources and transforms bring other names.
         let has_others =
             !stream.config.sources.is_empty() || stream.json().pointer("/config/subject_transform").is_some();
         let is_unused = |prefix: &&Prefix| !subjects.iter().any(|subject| prefix.may_apply(subject));
         match self.prefix.as_ref().filter(is_unused).filter(|_| !has_others && self.used_in.is_none()) {
-            Some(prefix) => Err(with_hint(
-                anyhow!("--prefix {prefix} changes no name of {}", self.title()),
+            Some(prefix) => Err(Problem::new(
+                format!("--prefix {prefix} changes no name of {}", self.title()),
                 format!("OLD must be the first tokens of a subject: {}", subjects.join(" ")),
             )),
             None => Ok(()),
@@ -206,15 +211,19 @@ impl Wanted {
         let has_slashes = stream.config.subjects.iter().any(|subject| subject.contains('/'));
         let Some(filter) = self.mistaken.as_ref().filter(|_| !has_slashes) else { return Ok(()) };
         let hint = format!("nothing was changed; write --topic {}", shell_word(filter));
-        Err(Trouble::Lasting(usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
+        Err(Trouble::Lasting(Problem::usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
     }
 
     /// Refuses a new consumer that would send the receiver all messages once more.
-    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: &FabricTenant) -> Result<(), Trouble> {
+    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: To<'_>) -> Result<(), Trouble> {
+        // A table drops each repeat, however late it comes.
+        if to.is_none() {
+            return Ok(());
+        }
         if self.used_in == Some(stream.created) {
-            let error = anyhow!("its consumer {} was deleted", self.name);
+            let cause = format!("its consumer {} was deleted", self.name);
             let hint = "end this command; when it is started again, it begins with the oldest message";
-            return Err(Trouble::Held(with_hint(error, hint)));
+            return Err(Trouble::Held(Problem::new(cause, hint)));
         }
         if self.is_named {
             return Ok(());
@@ -224,27 +233,28 @@ impl Wanted {
         let is_twin =
             |other: &&ConsumerInfo| other.name != self.name && self.difference(&other.config, stream, to).is_none();
         let Some(twin) = others.iter().find(is_twin) else { return Ok(()) };
-        let error =
-            anyhow!("the consumer {} of {} already forwards these messages to this receiver", twin.name, self.title());
+        let cause =
+            format!("the consumer {} of {} already forwards these messages to this receiver", twin.name, self.title());
         let hint = format!("continue from its position with --consumer {}; another name sends all again", twin.name);
-        Err(Trouble::Lasting(with_hint(error, hint)))
+        Err(Trouble::Lasting(Problem::new(cause, hint)))
     }
 
     /// Returns the settings of a forward, on top of `base`.
-    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: &FabricTenant) -> ConsumerConfig {
+    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
         // Without a dead-letter subject, giving a message up would count as its acknowledgement. If no stream stores this subject, the dead
         // letter stays in its own stream.
         let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
+        let base = if needs_letters(stream, to) { base.dead_letter(letters) } else { base };
+        let root = to.and_then(|to| to.all_roots().last());
         let mut config = base
             .description(&self.purpose)
-            .metadata(ROOT_KEY, to.all_roots().last().map(|root| hex(&root.0)).unwrap_or_default())
+            .metadata(ROOT_KEY, root.map_or_else(|| "none".to_owned(), |root| hex(&root.0)))
             .filter_subjects(self.filters(stream))
             .ack_wait(LEASE)
             .backoff([])
             .headers_only(false)
             .max_ack_pending(limit.filter(|limit| *limit > 0).unwrap_or(ACK_PENDING_MAX.unsigned_abs()))
-            .dead_letter(letters)
             // A delivery need not wait for the disk, because a forgotten one is repeated with the same id.
             .metadata(SYNC_KEY, "acks");
         config.max_deliver = None;
@@ -254,7 +264,7 @@ impl Wanted {
     /// Returns the filters of the consumer. In a work queue they leave out the schedules, which a delivery would end.
     fn filters(&self, stream: &StreamInfo) -> Vec<String> {
         let config = &stream.config;
-        let schedules = format!("{}.>", schedules_of(&self.stream));
+        let schedules = format!("{}{SCHEDULES_SUFFIX}.>", self.stream);
         let has_schedules = config.retention == Retention::WorkQueue && config.subjects.contains(&schedules);
         if self.filters.is_empty() && has_schedules && config.sources.is_empty() {
             return config.subjects.iter().filter(|subject| **subject != schedules).cloned().collect();
@@ -263,21 +273,24 @@ impl Wanted {
     }
 
     /// Says how an existing consumer differs from the wanted one.
-    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: &FabricTenant) -> Option<String> {
+    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> Option<String> {
         let mut wanted = self.filters(stream);
         let mut found: Vec<_> = old.filters().collect();
         wanted.sort_unstable();
         found.sort_unstable();
-        if old.description.is_empty() {
+        let is_taken_as_it_is = to.is_none() && is_declared(old);
+        if old.description.is_empty() && !is_taken_as_it_is {
             Some("is not that of a forward".to_owned())
-        } else if old.description != self.purpose {
+        } else if old.description != self.purpose && !is_taken_as_it_is {
             Some(format!("its purpose is '{}'", old.description))
-        } else if !to.all_roots().any(|root| old.metadata.get(ROOT_KEY) == Some(&hex(&root.0))) {
+        } else if to.is_some_and(|to| !to.all_roots().any(|root| old.metadata.get(ROOT_KEY) == Some(&hex(&root.0)))) {
             Some("forwards to a fabric with another root".to_owned())
-        } else if found != wanted {
+        } else if found != wanted && !(is_taken_as_it_is && self.filters.is_empty()) {
             Some(format!("reads {}", if found.is_empty() { "all subjects".to_owned() } else { found.join(" ") }))
+        } else if is_taken_as_it_is && old.max_deliver.is_some() {
+            Some("gives messages up; it needs unlimited deliveries".to_owned())
         } else {
-            (!is_safe(old)).then(|| "its settings could lose messages".to_owned())
+            (!is_safe(old, stream, to)).then(|| "its settings could lose messages".to_owned())
         }
     }
 
@@ -295,15 +308,26 @@ impl Wanted {
             Some(ErrorKind::InvalidConsumerConfig) => "give this forward its own consumer with --consumer NAME",
             _ => return Trouble::Passing(error),
         };
-        Trouble::Lasting(with_hint(anyhow!("{}: {error}", self.title()), hint))
+        Trouble::Lasting(Problem::new(format!("{}: {error}", self.title()), hint))
     }
 }
 
+/// Returns true for a consumer that no forward has made.
+fn is_declared(config: &ConsumerConfig) -> bool {
+    config.description.is_empty() && !config.metadata.contains_key(ROOT_KEY)
+}
+
+/// Returns false if a message that is given up can be sent again without a dead letter: a log keeps it, and a table drops the repeats of
+/// its neighbours after a seek.
+fn needs_letters(stream: &StreamInfo, to: To<'_>) -> bool {
+    to.is_some() || stream.config.retention != Retention::Limits
+}
+
 /// Returns true if a message stays whole in its stream until it is acknowledged, and is never given up unasked.
-fn is_safe(config: &ConsumerConfig) -> bool {
+fn is_safe(config: &ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> bool {
     config.ack_policy == AckPolicy::Explicit
         && config.max_deliver.is_none()
-        && config.dead_letter_subject().is_some()
+        && (config.dead_letter_subject().is_some() || !needs_letters(stream, to))
         && !config.headers_only
         && config.backoff.is_empty()
         && config.ack_wait >= Some(LEASE)

@@ -29,43 +29,43 @@ const LOOP: &str = "it has come from the receiver, or has left under this name b
 
 /// A tenant in a fabric.
 #[derive(Clone, Debug)]
-pub(super) struct FabricTenant {
+pub(crate) struct FabricTenant {
     /// Keys of the fabric's roots. It has two while it changes its root.
-    pub(super) roots: Vec<KeyId>,
+    pub(crate) roots: Vec<KeyId>,
     /// Keys of its earlier roots. Stored messages and consumers still name them.
-    pub(super) retired: Vec<KeyId>,
-    pub(super) tenant: TenantId,
+    pub(crate) retired: Vec<KeyId>,
+    pub(crate) tenant: TenantId,
     /// True if the client belongs to another tenant, and so must qualify its names.
-    pub(super) is_granted: bool,
+    pub(crate) is_granted: bool,
 }
 
 /// Replacement of the first tokens of names. Each part is empty, or whole tokens.
 #[derive(Clone, Debug)]
-pub(super) struct Prefix {
+pub struct Prefix {
     old: String,
     new: String,
 }
 
 /// The user's choice of what crosses.
-pub(super) struct Route {
-    pub(super) stream: String,
+pub(crate) struct Route {
+    pub(crate) stream: String,
     /// Empty for the whole stream.
-    pub(super) filters: Vec<RawFilter>,
-    pub(super) prefix: Option<Prefix>,
+    pub(crate) filters: Vec<RawFilter>,
+    pub(crate) prefix: Option<Prefix>,
 }
 
 /// A message as its stream has it.
-pub(super) struct Original<'m> {
-    pub(super) seq: u64,
-    pub(super) stored_ns: u64,
-    pub(super) subject: &'m str,
-    pub(super) headers: Headers,
-    pub(super) payload: Bytes,
+pub(crate) struct Original<'m> {
+    pub(crate) seq: u64,
+    pub(crate) stored_ns: u64,
+    pub(crate) subject: &'m str,
+    pub(crate) headers: Headers,
+    pub(crate) payload: Bytes,
 }
 
 /// Reason why a message does not cross.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stays {
+pub(crate) enum Stays {
     /// It is outside the filters, so somebody has changed the consumer.
     Unwanted,
     /// It is not meant for the receiver.
@@ -76,15 +76,14 @@ pub(super) enum Stays {
 
 impl Route {
     /// Returns the message that the receiver gets.
-    pub(super) fn cross(
+    pub(crate) fn cross(
         &self,
         original: Original<'_>,
         from: &FabricTenant,
         to: &FabricTenant,
     ) -> Result<Publish, Stays> {
         let Original { seq, stored_ns, subject, headers, payload } = original;
-        let name = RawName::parse(subject.as_bytes()).map_err(|_| Stays::Unwanted)?;
-        if !self.filters.is_empty() && !self.filters.iter().any(|filter| filter.matches(name)) {
+        if RawName::parse(subject.as_bytes()).is_err() || !self.wants(subject) {
             return Err(Stays::Unwanted);
         }
         if is_special(subject) {
@@ -111,6 +110,12 @@ impl Route {
         Ok(publish)
     }
 
+    /// Returns true if a subject is within the filters.
+    pub(crate) fn wants(&self, subject: &str) -> bool {
+        let is_matched = |name| self.filters.iter().any(|filter| filter.matches(name));
+        self.filters.is_empty() || RawName::parse(subject.as_bytes()).is_ok_and(is_matched)
+    }
+
     fn rename(&self, subject: &str) -> Result<String, Stays> {
         let Some(renamed) = self.prefix.as_ref().and_then(|prefix| prefix.apply(subject)) else {
             return Ok(subject.to_owned());
@@ -122,12 +127,12 @@ impl Route {
 }
 
 impl FabricTenant {
-    pub(super) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.tenant == other.tenant && self.roots.iter().any(|root| other.roots.contains(root))
     }
 
     /// Returns the keys of all roots that the fabric has had, as far as the context knows them. The newest is the last.
-    pub(super) fn all_roots(&self) -> impl Iterator<Item = &KeyId> {
+    pub(crate) fn all_roots(&self) -> impl Iterator<Item = &KeyId> {
         self.retired.iter().chain(&self.roots)
     }
 
@@ -142,7 +147,10 @@ impl FabricTenant {
 
 impl Prefix {
     /// Parses `OLD=NEW`. A dot at the end of a part changes nothing.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    ///
+    /// # Errors
+    /// The mistake, in words for the user.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let (old, new) = text.split_once('=').ok_or("write OLD=NEW, such as orders=acme.orders")?;
         let [old, new] = [old, new].map(|part| part.strip_suffix('.').unwrap_or(part));
         for part in [old, new].into_iter().filter(|part| !part.is_empty()) {
@@ -158,7 +166,7 @@ impl Prefix {
     }
 
     /// Returns false if no name under this filter begins with the old tokens.
-    pub(super) fn may_apply(&self, filter: &str) -> bool {
+    pub(crate) fn may_apply(&self, filter: &str) -> bool {
         let Ok(filter) = RawFilter::parse(filter.as_bytes()) else { return true };
         let overlaps = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|own| own.overlaps(&filter));
         self.old.is_empty() || [self.old.clone(), format!("{}.>", self.old)].iter().any(overlaps)
@@ -181,8 +189,11 @@ impl fmt::Display for Prefix {
     }
 }
 
-/// Parses the value of `--filter`.
-pub(super) fn filter(text: &str) -> Result<RawFilter, String> {
+/// Parses a filter of a forward.
+///
+/// # Errors
+/// The mistake, in words for the user.
+pub fn filter(text: &str) -> Result<RawFilter, String> {
     if is_special(text) {
         return Err(SPECIAL.to_owned());
     }

@@ -2,21 +2,20 @@
 
 use std::time::{Duration, SystemTime};
 
-use anyhow::anyhow;
 use glocal_client::{Client, Event, Pulled, RequestError, StreamError, Streams};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep};
 
-use super::consumer::{Consumer, Trouble, Wanted};
-use super::end::{Backoff, End};
-use super::life::Life;
-use super::log::{Log, Notice, Side};
-use super::losses::{Losses, Lost};
-use super::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
-use super::repeats::{Repeats, Step};
-use super::route::{Original, Route, Stays};
-use crate::failure::with_hint;
-use crate::stream::advice;
+use crate::consumer::{Consumer, Trouble, Wanted};
+use crate::database::Writer;
+use crate::end::{Backoff, End};
+use crate::host::{Host, Problem};
+use crate::life::Life;
+use crate::log::{Log, Notice, Side};
+use crate::losses::{Losses, Lost};
+use crate::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
+use crate::repeats::{Repeats, Step};
+use crate::route::{FabricTenant, Original, Route, Stays};
 
 /// Wait of a pull with `--until-empty`.
 const LAST_WAIT: Duration = Duration::from_millis(25);
@@ -33,14 +32,21 @@ const SURVEY: Duration = Duration::from_secs(10);
 
 const EXPIRED: &str = "its expiry or its time to live is over";
 
+/// The other side of a forward.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination<'f> {
+    Tenant(&'f End<'f>),
+    Table(&'f Writer<'f>),
+}
+
 /// The side of a forward that reads.
-pub(super) struct Source<'f> {
+pub(crate) struct Source<'f> {
     from: &'f End<'f>,
-    to: &'f End<'f>,
+    to: Destination<'f>,
     route: &'f Route,
     wanted: Wanted,
     queue: &'f Queue,
-    log: &'f Log,
+    log: &'f Log<'f>,
     notice: Notice<'f>,
     backoff: Backoff,
     /// Creation time of the consumer that the user was last told of.
@@ -74,14 +80,36 @@ enum Ending {
     Empty,
 }
 
+impl Destination<'_> {
+    pub(crate) async fn leave(self, patience: Duration) {
+        if let Self::Tenant(end) = self {
+            end.leave(patience).await;
+        }
+    }
+
+    fn tenant(self) -> Option<FabricTenant> {
+        match self {
+            Self::Tenant(end) => Some(end.place().clone()),
+            Self::Table(_) => None,
+        }
+    }
+
+    fn title(self) -> String {
+        match self {
+            Self::Tenant(end) => end.title(),
+            Self::Table(writer) => writer.title(),
+        }
+    }
+}
+
 impl<'f> Source<'f> {
-    pub(super) fn new(
+    pub(crate) fn new(
         from: &'f End<'f>,
-        to: &'f End<'f>,
+        to: Destination<'f>,
         route: &'f Route,
         wanted: Wanted,
         queue: &'f Queue,
-        log: &'f Log,
+        log: &'f Log<'f>,
     ) -> Self {
         let notice = log.notice(Side::Source, format!("{} can be read", wanted.title()));
         Self {
@@ -101,7 +129,11 @@ impl<'f> Source<'f> {
     }
 
     /// Returns only after a mistake of the user, or with `until_empty` when all messages are acknowledged.
-    pub(super) async fn run(&mut self, until_empty: bool) -> anyhow::Result<()> {
+    pub(crate) async fn run(&mut self, until_empty: bool) -> Result<(), Problem> {
+        // A mistake in the URL must not leave a consumer for a database that does not exist.
+        if let Destination::Table(writer) = self.to {
+            writer.opened().await;
+        }
         loop {
             let client = self.from.client().await;
             match self.attempt(&client, until_empty).await {
@@ -110,14 +142,14 @@ impl<'f> Source<'f> {
                 Err(Trouble::Lasting(error)) => return Err(error),
                 // The next attempt to connect tells why a connection has ended.
                 Err(Trouble::Passing(_)) if !client.is_connected() => {}
-                Err(Trouble::Passing(error)) => self.waits(&cause(&client, error)),
+                Err(Trouble::Passing(error)) => self.waits(&cause(self.log.host, &client, error)),
                 Err(Trouble::Held(error)) => self.waits(&error),
             }
             self.backoff.pause().await;
         }
     }
 
-    fn waits(&self, cause: &anyhow::Error) {
+    fn waits(&self, cause: &Problem) {
         let about = format!("{} of {} cannot be read", self.wanted.title(), self.from.title());
         self.notice.waits(&about, cause);
     }
@@ -127,9 +159,10 @@ impl<'f> Source<'f> {
         let streams = client.streams(ANSWER_WAIT);
         let streams = self.wanted.site.as_ref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
         self.queue.emptied().await;
-        let to = self.to.place().clone();
-        let consumer = self.wanted.ensure(&streams, &to).await?;
+        let to = self.to.tenant();
+        let consumer = self.wanted.ensure(&streams, to.as_ref()).await?;
         let info = &consumer.info;
+        self.log.set_lacks_letters(info.config.dead_letter_subject().is_none());
         if self.announced.replace(info.created) != Some(info.created) {
             self.notice.ends();
             let backlog = info.num_pending + info.num_ack_pending;
@@ -137,15 +170,19 @@ impl<'f> Source<'f> {
             let max_payload = u64::from(client.whoami().max_payload);
             self.log.note_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
             self.losses = Losses::new(consumer.is_filtered());
+            if let Destination::Table(writer) = self.to {
+                writer.warn_of_earlier_rows(&consumer);
+            }
         }
         self.losses.resume(&consumer.survey());
         let surveyed = self.count_losses(&consumer);
         consumer.note_counted(&streams, self.losses.position()).await;
         if info.pause_remaining.is_some() {
-            let error = anyhow!("its consumer {} is paused", info.name);
-            return Err(Trouble::Held(with_hint(error, "'glocal stream pause --resume' ends the pause")));
+            let cause = format!("its consumer {} is paused", info.name);
+            return Err(Trouble::Held(Problem::new(cause, "'glocal stream pause --resume' ends the pause")));
         }
-        let repeats = Repeats::await_leases(&streams, info).await?;
+        // A table has no order to keep.
+        let repeats = if to.is_some() { Repeats::await_leases(&streams, info).await? } else { Repeats::default() };
         let repeats = if std::mem::take(&mut self.skips_repeats) { Repeats::default() } else { repeats };
         Ok(Run {
             client: client.clone(),
@@ -252,6 +289,9 @@ impl<'f> Source<'f> {
     async fn take(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
         let stored_ns = pulled.stored_ns().ok_or(StreamError::Malformed)?;
         self.log.set_backlog(pulled.pending().unwrap_or(0));
+        let Destination::Tenant(to) = self.to else {
+            return Ok(self.take_as_it_is(run, pulled, stored_ns).await);
+        };
         let headers = pulled.message.headers();
         let life = Life::of(&headers);
         let lease = Lease { pulled, stored_ns, client: run.client.clone(), life, age_ms: run.age_ms(stored_ns) };
@@ -262,15 +302,25 @@ impl<'f> Source<'f> {
         let Pulled { message, seq, .. } = &lease.pulled;
         let (subject, payload) = (message.subject(), message.payload_shared());
         let original = Original { seq: *seq, stored_ns, subject, headers, payload };
-        let crossing = self.route.cross(original, &self.from.place(), &self.to.place());
+        let crossing = self.route.cross(original, &self.from.place(), &to.place());
         match crossing {
             Ok(_) if life.is_over(lease.age_ms) => self.skip(run, &lease, EXPIRED).await,
-            Ok(publish) => self.queue.push(lease, publish),
+            Ok(publish) => self.queue.push(lease, Some(publish)),
             Err(Stays::Unwanted) => return Ok(self.pass_unwanted(run, &lease).await),
             Err(Stays::Skipped(reason)) => self.skip(run, &lease, reason).await,
             Err(Stays::Faulty(reason)) => lease.give_up(&reason, self.log).await,
         }
         Ok(true)
+    }
+
+    /// Works as [`Self::take`] for a table, which records every message, also an expired one.
+    async fn take_as_it_is(&self, run: &Run, pulled: Pulled, stored_ns: u64) -> bool {
+        let lease = Lease { pulled, stored_ns, client: run.client.clone(), life: Life::default(), age_ms: 0 };
+        if !self.route.wants(lease.pulled.message.subject()) {
+            return self.pass_unwanted(run, &lease).await;
+        }
+        self.queue.push(lease, None);
+        true
     }
 
     /// Handles a message outside the filters. A redelivery dates from before a change of the filters, and is skipped. Returns false for a
@@ -325,26 +375,23 @@ impl Run {
 }
 
 /// Returns the cause of a wait, with the next step.
-fn cause(client: &Client, error: StreamError) -> anyhow::Error {
+fn cause(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
     if error.is_outage() {
         let cause =
             client.take_cut_of_last_request().map_or_else(|| "its store does not answer".to_owned(), |cut| cut.cause());
-        return with_hint(
-            anyhow!(cause),
+        return Problem::new(
+            cause,
             "its home or site must be up; at a broker, 'glocal edges' shows the edges that are down",
         );
     }
-    let hint = advice(&error);
-    let error = match error {
+    let hint = host.advice_on_store(&error).map(str::to_owned);
+    let problem = match error {
         // The subject of an acknowledgement would make each cause a new one.
         StreamError::Request(RequestError::Denied(denied)) => {
             let request = denied.subject.split('.').take(4).collect::<Vec<_>>().join(".");
-            anyhow!("'{request}…' is refused: {} ({})", denied.text, denied.code)
+            Problem::plain(format!("'{request}…' is refused: {} ({})", denied.text, denied.code))
         }
-        error => error.into(),
+        error => Problem::of(&error),
     };
-    match hint {
-        Some(hint) => with_hint(error, hint),
-        None => error,
-    }
+    Problem { hint, ..problem }
 }

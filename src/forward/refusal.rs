@@ -1,13 +1,11 @@
 //! Classifies the errors with which the receiver of `glocal forward` refuses a message. Only a fault of the message itself makes a
 //! dead letter. Every other error counts as temporary.
 
-use anyhow::anyhow;
 use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, StreamError};
 use glocal_core::deny::Deny;
 
-use super::log::shortened;
-use crate::failure::with_hint;
-use crate::grants;
+use crate::host::{Host, Problem};
+use crate::log::shortened;
 
 /// Refusals that no change of rules, grants or quotas ends.
 const FAULTS: [Deny; 4] =
@@ -17,7 +15,7 @@ const NO_STREAM: &str =
     "the receiver needs a stream that stores this name, and its home must be up; --prefix changes the name";
 
 /// Returns the reason for a dead letter, if the message itself has caused the error.
-pub(super) fn fault(error: &StreamError) -> Option<String> {
+pub(crate) fn fault(error: &StreamError) -> Option<String> {
     let is_fault = match error {
         StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. } | PublishError::Malformed(_))) => true,
         StreamError::Request(RequestError::Denied(denied)) => FAULTS.iter().any(|fault| fault.code() == denied.code),
@@ -37,7 +35,7 @@ pub(super) fn fault(error: &StreamError) -> Option<String> {
 }
 
 /// Returns the cause of a wait, with the next step.
-pub(super) fn cause(client: &Client, subject: &str, error: &StreamError) -> anyhow::Error {
+pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> Problem {
     let (cause, hint) = match error {
         StreamError::Request(RequestError::NoResponders(_)) => match client.take_cut_of_last_request() {
             Some(cut) => (cut.cause(), "the receiver's operator finds the cause with 'glocal edges'".to_owned()),
@@ -46,21 +44,21 @@ pub(super) fn cause(client: &Client, subject: &str, error: &StreamError) -> anyh
         StreamError::Request(RequestError::Timeout) => ("no confirmation in time".to_owned(), NO_STREAM.to_owned()),
         // The time until the next attempt is left out, because it would make each cause a new one.
         StreamError::Request(RequestError::Denied(denied)) => {
-            (format!("{} ({})", denied.text, denied.code), after_denial(subject, denied))
+            (format!("{} ({})", denied.text, denied.code), after_denial(host, subject, denied))
         }
         _ => (error.to_string(), after_refusal(error).to_owned()),
     };
-    with_hint(anyhow!(cause), hint)
+    Problem::new(cause, hint)
 }
 
-fn after_denial(subject: &str, denied: &Denied) -> String {
+fn after_denial(host: &dyn Host, subject: &str, denied: &Denied) -> String {
     let transient = [Deny::Rate, Deny::Congested, Deny::Unreachable, Deny::Memory, Deny::OpenRequests];
     let general = if transient.iter().any(|reason| reason.code() == denied.code) {
         "the receiver takes less than you send; ask its operator if this lasts"
     } else {
         "ask the receiver to let this client write the name; 'glocal trace' shows the rule that decides"
     };
-    grants::after_refusal(subject, denied).unwrap_or_else(|| general.to_owned())
+    host.advice_on_grant(subject, denied).unwrap_or_else(|| general.to_owned())
 }
 
 fn after_refusal(error: &StreamError) -> &'static str {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use glocal_client::{ConsumerInfo, StreamError, Streams};
 use tokio::time::{Instant, sleep};
 
-use super::queue::{LEASE, PULL_WAIT};
+use crate::queue::{LEASE, PULL_WAIT};
 
 /// Interval at which the source looks at a consumer whose leases it waits for.
 const GLANCE: Duration = Duration::from_millis(250);
@@ -22,7 +22,7 @@ const VAIN_PULLS: u32 = 5;
 
 /// Messages that must be delivered again before any new one may cross.
 #[derive(Debug, Default)]
-pub(super) struct Repeats {
+pub(crate) struct Repeats {
     owed: u64,
     /// Highest sequence that was delivered before the break.
     frontier: u64,
@@ -39,7 +39,7 @@ pub(super) struct Repeats {
 
 /// Step after a pull.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Pull,
     /// Wait, so that the tenant's rate limit allows further repeats.
     Pause,
@@ -52,7 +52,7 @@ pub(super) enum Step {
 
 impl Repeats {
     /// Waits until the leases that a consumer has now are over. It keeps asking, because a restart of the store begins them again.
-    pub(super) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
+    pub(crate) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
         let lease = first.config.ack_wait.unwrap_or(LEASE) + GLANCE;
         let mut leases_end = Instant::now() + lease;
         // The broker may not know yet that the last connection has ended, and then still serves its pull.
@@ -80,13 +80,13 @@ impl Repeats {
     }
 
     /// Returns the size of the next pull, while repeats are owed.
-    pub(super) fn batch(&self) -> Option<usize> {
+    pub(crate) fn batch(&self) -> Option<usize> {
         let batch = (self.streak / 4).max(1).min(self.owed);
         usize::try_from(batch).ok().filter(|batch| *batch > 0)
     }
 
     /// Returns true if a delivered message is the next one to cross.
-    pub(super) fn admits(&mut self, seq: u64) -> bool {
+    pub(crate) fn admits(&mut self, seq: u64) -> bool {
         if self.owed == 0 {
             return !self.was_overtaken;
         }
@@ -101,7 +101,7 @@ impl Repeats {
         true
     }
 
-    pub(super) fn after_pull(&mut self) -> Step {
+    pub(crate) fn after_pull(&mut self) -> Step {
         let has_progress = std::mem::take(&mut self.has_progress);
         let is_paced = std::mem::take(&mut self.is_paced);
         self.vain_pulls = if has_progress || self.owed == 0 { 0 } else { self.vain_pulls + 1 };

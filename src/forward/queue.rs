@@ -13,41 +13,45 @@ use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::life::Life;
-use super::log::Log;
+use crate::life::Life;
+use crate::log::Log;
 
 /// Length of a lease. If the command is killed, its next run waits this long.
-pub(super) const LEASE: Duration = Duration::from_secs(5);
+pub(crate) const LEASE: Duration = Duration::from_secs(5);
 /// Longest wait of a pull for its first message.
-pub(super) const PULL_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const PULL_WAIT: Duration = Duration::from_secs(2);
 /// Age of the oldest message from which no pull begins. A pull that begins earlier ends within that message's lease.
 const PULL_AGE: Duration = Duration::from_secs(2);
 /// Longest wait for an answer of the source's store.
-pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner may have
+/// deleted them, or another running forward may have sent them.
+pub(crate) const HOLD: Duration = Duration::from_secs(30);
 /// Number of confirmed messages that are remembered: more than can have an acknowledgement on its way.
 const REMEMBERED: usize = 4 * CLIENT_IN_FLIGHT_DEFAULT;
 
 /// A delivery, with the connection that can answer it.
-pub(super) struct Lease {
-    pub(super) pulled: Pulled,
-    pub(super) stored_ns: u64,
-    pub(super) client: Client,
-    pub(super) life: Life,
+pub(crate) struct Lease {
+    pub(crate) pulled: Pulled,
+    pub(crate) stored_ns: u64,
+    pub(crate) client: Client,
+    pub(crate) life: Life,
     /// Age of the message at its delivery, by the clock of its store.
-    pub(super) age_ms: u64,
+    pub(crate) age_ms: u64,
 }
 
 /// A leased message that the receiver has not confirmed.
-pub(super) struct Entry {
-    pub(super) lease: Lease,
-    pub(super) publish: Publish,
-    pub(super) bytes: usize,
+pub(crate) struct Entry {
+    pub(crate) lease: Lease,
+    /// The message for a tenant. A table gets the delivery itself.
+    publish: Option<Publish>,
+    bytes: usize,
     pulled_at: Instant,
 }
 
 /// Messages in the order of their delivery.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(crate) struct Queue {
     entries: RefCell<VecDeque<Entry>>,
     bytes: Cell<usize>,
     /// Number of messages that the target may have in flight. It is 0 while the target waits.
@@ -64,7 +68,7 @@ pub(super) struct Queue {
 
 impl Lease {
     /// Acknowledges the message, and does not wait for the commit.
-    pub(super) async fn finish(&self) {
+    pub(crate) async fn finish(&self) {
         let subject = self.pulled.message.reply().unwrap_or_default();
         let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, "+ACK") };
         if self.client.publish_with(publish).await.is_err() {
@@ -74,7 +78,7 @@ impl Lease {
     }
 
     /// Makes the message a dead letter. After a failure it is delivered again, and has the same fault.
-    pub(super) async fn give_up(&self, reason: &str, log: &Log) {
+    pub(crate) async fn give_up(&self, reason: &str, log: &Log<'_>) {
         let streams = self.client.streams(ANSWER_WAIT);
         match streams.acknowledge(&self.pulled, Acknowledgement::Terminate(reason)).await {
             Ok(()) => log.dead(self.pulled.seq, reason),
@@ -96,12 +100,12 @@ impl Entry {
 
 /// The side of the source.
 impl Queue {
-    pub(super) fn take_abandoned(&self) -> Vec<u64> {
+    pub(crate) fn take_abandoned(&self) -> Vec<u64> {
         self.abandoned.take()
     }
 
     /// Waits for room, and returns the number of messages to pull. Returns `None` once after a gap.
-    pub(super) async fn room(&self) -> Option<usize> {
+    pub(crate) async fn room(&self) -> Option<usize> {
         loop {
             if self.has_gap.take() {
                 return None;
@@ -117,68 +121,88 @@ impl Queue {
         }
     }
 
-    pub(super) fn push(&self, lease: Lease, publish: Publish) {
+    pub(crate) fn push(&self, lease: Lease, publish: Option<Publish>) {
         if self.has_gap.get() {
             return self.abandoned.borrow_mut().push(lease.pulled.seq);
         }
-        let headers: usize = publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let bytes = publish.subject.len() + headers + publish.payload.len();
+        let message = &lease.pulled.message;
+        let of_publish = |publish: &Publish| {
+            publish.subject.len() + publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+        };
+        let envelope = publish.as_ref().map_or(message.subject().len() + message.header_block().len(), of_publish);
+        let bytes = envelope + message.payload().len();
         self.bytes.set(self.bytes.get() + bytes);
         self.entries.borrow_mut().push_back(Entry { lease, publish, bytes, pulled_at: Instant::now() });
         self.added.notify_one();
     }
 
     /// Returns true if a delivery repeats a message that the receiver has confirmed.
-    pub(super) fn is_confirmed(&self, lease: &Lease) -> bool {
+    pub(crate) fn is_confirmed(&self, lease: &Lease) -> bool {
         // After 'glocal stream seek', a message has its first delivery again, and the user wants it to cross.
         lease.pulled.deliveries > 1 && self.confirmed.borrow().contains(&lease.key())
     }
 
     /// Waits until no message is left, and forgets any gap.
-    pub(super) async fn emptied(&self) {
+    pub(crate) async fn emptied(&self) {
         while !self.is_empty() {
             self.freed.notified().await;
         }
         self.has_gap.set(false);
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.borrow().len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.borrow().is_empty()
     }
 }
 
 /// The side of the target.
 impl Queue {
-    pub(super) async fn added(&self) {
+    pub(crate) async fn added(&self) {
         self.added.notified().await;
     }
 
     /// Returns the message at a position with the rest of its life, its size, and true if that has a time to live.
-    pub(super) fn publish_at(&self, index: usize, with_ttl: bool) -> Option<(Publish, usize, bool)> {
+    pub(crate) fn publish_at(&self, index: usize, with_ttl: bool) -> Option<(Publish, usize, bool)> {
         let entries = self.entries.borrow();
         let entry = entries.get(index)?;
-        let mut publish = entry.publish.clone();
+        let mut publish = entry.publish.clone()?;
         entry.lease.life.add_rest(&mut publish.headers, entry.age_ms(), with_ttl);
         Some((publish, entry.bytes, with_ttl && entry.lease.life.has_ttl()))
     }
 
     /// Returns the subject of the first message.
-    pub(super) fn first_subject(&self) -> String {
-        self.entries.borrow().front().map(|entry| entry.publish.subject.clone()).unwrap_or_default()
+    pub(crate) fn first_subject(&self) -> String {
+        self.entries
+            .borrow()
+            .front()
+            .and_then(|entry| Some(entry.publish.as_ref()?.subject.clone()))
+            .unwrap_or_default()
     }
 
-    pub(super) fn remove(&self, index: usize) -> Option<Entry> {
+    /// Returns up to `count` deliveries from a position on. The batch ends with the message that fills a window.
+    pub(crate) fn batch(&self, first: usize, count: usize) -> Vec<Pulled> {
+        let mut bytes = 0;
+        let has_room = |entry: &&Entry| {
+            let has_room = bytes < COPY_WINDOW_BYTES_MAX;
+            bytes += entry.bytes;
+            has_room
+        };
+        let entries = self.entries.borrow();
+        entries.iter().skip(first).take(count).take_while(has_room).map(|entry| entry.lease.pulled.clone()).collect()
+    }
+
+    pub(crate) fn remove(&self, index: usize) -> Option<Entry> {
         let entry = self.entries.borrow_mut().remove(index)?;
         self.bytes.set(self.bytes.get() - entry.bytes);
         self.freed.notify_one();
         Some(entry)
     }
 
-    pub(super) fn note_confirmed(&self, lease: &Lease) {
+    pub(crate) fn note_confirmed(&self, lease: &Lease) {
         let mut confirmed = self.confirmed.borrow_mut();
         confirmed.insert(lease.key());
         if confirmed.len() > REMEMBERED {
@@ -186,18 +210,18 @@ impl Queue {
         }
     }
 
-    pub(super) fn window(&self) -> usize {
+    pub(crate) fn window(&self) -> usize {
         self.window.get()
     }
 
-    pub(super) fn set_window(&self, window: usize) {
+    pub(crate) fn set_window(&self, window: usize) {
         self.window.set(window);
         self.freed.notify_one();
     }
 
     /// Drops all queued messages if the first one has waited longer than `patience`, or if one has expired. Their stream delivers
     /// them again. None may be in flight.
-    pub(super) fn abandon_after(&self, patience: Duration) {
+    pub(crate) fn abandon_after(&self, patience: Duration) {
         let has_expired = self.entries.borrow().iter().any(|entry| entry.lease.life.is_over(entry.age_ms()));
         if has_expired || self.age().is_some_and(|age| age > patience) {
             self.abandoned.borrow_mut().extend(self.entries.take().into_iter().map(|entry| entry.lease.pulled.seq));

@@ -9,28 +9,28 @@ const TTL_HEADER: &str = "Nats-TTL";
 
 /// Limits of one message, in seconds from its storing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Life {
+pub(crate) struct Life {
     expiry: Option<u64>,
     ttl: Option<u64>,
 }
 
 impl Life {
-    pub(super) fn of(headers: &Headers) -> Self {
+    pub(crate) fn of(headers: &Headers) -> Self {
         let seconds = |text: &str| text.parse().ok().or_else(|| Some(duration_ns(text)? / 1_000_000_000));
         let [expiry, ttl] = [EXPIRY_HEADER, TTL_HEADER].map(|name| headers.value(name).and_then(seconds));
         Self { expiry, ttl: ttl.filter(|seconds| *seconds > 0) }
     }
 
-    pub(super) const fn has_ttl(self) -> bool {
+    pub(crate) const fn has_ttl(self) -> bool {
         self.ttl.is_some()
     }
 
-    pub(super) fn is_over(self, age_ms: u64) -> bool {
+    pub(crate) fn is_over(self, age_ms: u64) -> bool {
         [self.expiry, self.ttl].into_iter().flatten().any(|seconds| expiry::has_expired(seconds, age_ms))
     }
 
     /// Adds what is left of each limit at this age.
-    pub(super) fn add_rest(self, headers: &mut Headers, age_ms: u64, with_ttl: bool) {
+    pub(crate) fn add_rest(self, headers: &mut Headers, age_ms: u64, with_ttl: bool) {
         for (name, seconds) in [(EXPIRY_HEADER, self.expiry), (TTL_HEADER, self.ttl.filter(|_| with_ttl))] {
             let Some(seconds) = seconds else { continue };
             // A number is a valid value.

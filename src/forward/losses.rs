@@ -8,26 +8,26 @@ use std::ops::Range;
 
 /// Numbers of sequences whose messages have not crossed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Lost {
-    pub(super) missed: u64,
-    pub(super) maybe_missed: u64,
+pub(crate) struct Lost {
+    pub(crate) missed: u64,
+    pub(crate) maybe_missed: u64,
 }
 
 /// State of a stream, and after it that of the forward's consumer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Survey {
-    pub(super) first_seq: u64,
-    pub(super) last_seq: u64,
+pub(crate) struct Survey {
+    pub(crate) first_seq: u64,
+    pub(crate) last_seq: u64,
     /// Sequence up to which the consumer has delivered, or a forward has counted the losses.
-    pub(super) position: u64,
+    pub(crate) position: u64,
     /// Number of the consumer's last delivery.
-    pub(super) delivery: u64,
-    pub(super) has_pending: bool,
+    pub(crate) delivery: u64,
+    pub(crate) has_pending: bool,
 }
 
 /// Progress of one consumer through the sequences of its stream.
 #[derive(Debug, Default)]
-pub(super) struct Losses {
+pub(crate) struct Losses {
     is_filtered: bool,
     /// Highest sequence that is delivered or counted.
     position: u64,
@@ -40,22 +40,22 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    pub(super) fn new(is_filtered: bool) -> Self {
+    pub(crate) fn new(is_filtered: bool) -> Self {
         Self { is_filtered, ..Self::default() }
     }
 
-    pub(super) const fn position(&self) -> u64 {
+    pub(crate) const fn position(&self) -> u64 {
         self.position
     }
 
     /// Follows a consumer that was moved, as by a seek or a restore.
-    pub(super) fn resume(&mut self, survey: &Survey) {
+    pub(crate) fn resume(&mut self, survey: &Survey) {
         if survey.delivery < self.delivery || survey.last_seq < self.position {
             *self = Self { lost: self.lost, ..Self::new(self.is_filtered) };
         }
     }
 
-    pub(super) fn note_delivery(&mut self, seq: u64, delivery: u64) {
+    pub(crate) fn note_delivery(&mut self, seq: u64, delivery: u64) {
         self.abandoned.remove(&seq);
         // Otherwise a second forward has got the messages in between.
         let is_next = delivery == self.delivery + 1;
@@ -68,22 +68,22 @@ impl Losses {
         if self.is_filtered { self.passed.push(gap) } else { self.lost.missed += gap.end - gap.start }
     }
 
-    pub(super) fn note_abandoned(&mut self, seqs: Vec<u64>) {
+    pub(crate) fn note_abandoned(&mut self, seqs: Vec<u64>) {
         self.abandoned.extend(seqs);
     }
 
     /// Returns true if [`Self::note_first_seq`] must follow the last deliveries.
-    pub(super) const fn has_passed_some(&self) -> bool {
+    pub(crate) const fn has_passed_some(&self) -> bool {
         !self.passed.is_empty()
     }
 
-    pub(super) fn note_first_seq(&mut self, first_seq: u64) {
+    pub(crate) fn note_first_seq(&mut self, first_seq: u64) {
         let deleted = self.passed.drain(..).map(|gap| gap.end.min(first_seq).saturating_sub(gap.start));
         self.lost.maybe_missed += deleted.sum::<u64>();
     }
 
     /// Counts what no further delivery can bring.
-    pub(super) fn note_survey(&mut self, survey: &Survey) {
+    pub(crate) fn note_survey(&mut self, survey: &Survey) {
         self.note_first_seq(survey.first_seq);
         let kept = self.abandoned.split_off(&survey.first_seq);
         let deleted = std::mem::replace(&mut self.abandoned, kept).len() as u64;
@@ -102,7 +102,7 @@ impl Losses {
     }
 
     /// Returns the losses since the last call.
-    pub(super) fn take(&mut self) -> Lost {
+    pub(crate) fn take(&mut self) -> Lost {
         std::mem::take(&mut self.lost)
     }
 }

@@ -1,4 +1,4 @@
-//! The writing side of `glocal forward`: publishes the queued messages at the receiver, many at a time, and acknowledges each
+//! The writing side of a forward to a tenant: publishes the queued messages at the receiver, many at a time, and acknowledges each
 //! confirmed one at the source.
 //!
 //! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each confirmation, as in
@@ -12,10 +12,10 @@ use glocal_client::{Client, ErrorKind, RequestError, Stored, Storing, StreamErro
 use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::end::{Backoff, End, NO_DEADLINE};
-use super::log::{Log, Notice, Side};
-use super::queue::Queue;
-use super::refusal;
+use crate::end::{Backoff, End, NO_DEADLINE};
+use crate::log::{Log, Notice, Side};
+use crate::queue::{HOLD, Queue};
+use crate::refusal;
 
 /// Longest time without any answer, besides that for the size of the first message.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
@@ -24,15 +24,12 @@ const SLOW_LINK: usize = 16 * 1024;
 /// Delay of a confirmation, beyond two round trips, from which nothing more is sent. A store that has crashed with some messages
 /// must not get later ones after its restart.
 const LATE: Duration = Duration::from_millis(200);
-/// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner may have
-/// deleted them, or another running forward may have sent them.
-const HOLD: Duration = Duration::from_secs(30);
 
 /// The side of a forward that publishes.
-pub(super) struct Target<'f> {
+pub(crate) struct Target<'f> {
     end: &'f End<'f>,
     queue: &'f Queue,
-    log: &'f Log,
+    log: &'f Log<'f>,
     notice: Notice<'f>,
     backoff: Backoff,
     /// True if the receiver's stream takes a time to live; `None` until it has answered such a message.
@@ -59,12 +56,12 @@ struct Sent {
 }
 
 impl<'f> Target<'f> {
-    pub(super) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log) -> Self {
+    pub(crate) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log<'f>) -> Self {
         let notice = log.notice(Side::Receiver, format!("{} stores messages again", end.title()));
         Self { end, queue, log, notice, backoff: Backoff::default(), takes_ttl: None }
     }
 
-    pub(super) async fn run(&mut self) -> Infallible {
+    pub(crate) async fn run(mut self) -> Infallible {
         loop {
             let client = self.connect().await;
             self.log.note_size_limit(Side::Receiver, client.whoami().max_payload.into());
@@ -80,7 +77,7 @@ impl<'f> Target<'f> {
                 // The next attempt to connect tells why a connection has ended.
                 let subject = self.queue.first_subject();
                 let about = format!("{} does not store '{subject}'", self.end.title());
-                self.notice.waits(&about, &refusal::cause(&client, &subject, &error));
+                self.notice.waits(&about, &refusal::cause(self.log.host, &client, &subject, &error));
             }
             self.collect(flight).await;
             if error == StreamError::Request(RequestError::Timeout) {

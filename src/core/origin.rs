@@ -1,0 +1,124 @@
+//! The header `Glocal-Origin`, which tells where and when a copied message was first stored. Only stores write it.
+//!
+//! Its value is `<time in ns> <sequence> <stream>@<site> <subject>`. The first source that copies a message writes it from the fields of
+//! the batch, so it does not cross the link from a site.
+//!
+//! **Its place decides if it counts.** Stores up to 0.8.0 keep this header in a client's publish. But they remove `Glocal-Path` there, and
+//! put their own headers in front. So only a line before `Glocal-Path` comes from a store. A dead letter has its own headers in front of that
+//! line. The line then describes the message in the letter, and counts again after a redrive.
+
+use std::fmt;
+
+use crate::home::{DEAD_SUBJECT_HEADER, PATH_HEADER};
+use crate::jetstream::is_name;
+use crate::name::{RawName, SiteName};
+
+/// Name of the header.
+pub const ORIGIN_HEADER: &str = "Glocal-Origin";
+
+/// Value of the header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp<'a> {
+    /// Time of the first store, in nanoseconds since 1970.
+    pub ns: u64,
+    /// Sequence in the first stream.
+    pub seq: u64,
+    /// Name of the first stream.
+    pub stream: &'a str,
+    /// Name of its site, or `home`.
+    pub store: &'a str,
+    /// Subject in the first stream.
+    pub subject: &'a str,
+}
+
+impl<'a> Stamp<'a> {
+    /// Returns the stamp that a store has given to the message with these headers.
+    pub fn among(headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+        Self::before_path(headers.take_while(|(name, _)| *name != DEAD_SUBJECT_HEADER))
+    }
+
+    /// Returns the stamp that a store has given to the message with this header block.
+    #[must_use]
+    pub fn of(block: &'a [u8]) -> Option<Self> {
+        Self::among(lines(block))
+    }
+
+    /// Returns true if a block has a store's stamp, for its own message or for the one in its dead letter.
+    #[must_use]
+    pub fn is_in(block: &'a [u8]) -> bool {
+        Self::before_path(lines(block)).is_some()
+    }
+
+    fn before_path(mut headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+        let (name, value) = headers.find(|(name, _)| [ORIGIN_HEADER, PATH_HEADER].contains(name))?;
+        let is_of_store = name == ORIGIN_HEADER && headers.any(|(name, _)| name == PATH_HEADER);
+        if is_of_store { Self::parse(value) } else { None }
+    }
+
+    fn parse(value: &'a str) -> Option<Self> {
+        let mut words = value.splitn(4, ' ');
+        let ns = words.next()?.parse().ok()?;
+        let seq = words.next()?.parse().ok()?;
+        let (stream, store) = split_place(words.next()?)?;
+        let subject = RawName::parse(words.next()?.as_bytes()).ok()?.as_str();
+        Some(Self { ns, seq, stream, store, subject })
+    }
+}
+
+impl fmt::Display for Stamp<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { ns, seq, stream, store, subject } = self;
+        write!(f, "{ns} {seq} {stream}@{store} {subject}")
+    }
+}
+
+/// Returns the two names in `<stream>@<site>`, if they are valid.
+#[must_use]
+pub fn split_place(place: &str) -> Option<(&str, &str)> {
+    place.rsplit_once('@').filter(|(stream, store)| is_name(stream) && SiteName::is_store(store))
+}
+
+/// Returns the names and values of the lines that a store may have written.
+pub fn lines(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
+    let lines = block.split(|byte| *byte == b'\n').skip(1).filter(|line| line.starts_with(b"Glocal-"));
+    let pairs = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(':'));
+    pairs.map(|(name, value)| (name, value.trim_ascii()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STAMP: &str = "Glocal-Origin: 9 7 a@b@plant r.x";
+    const PATH: &str = "Glocal-Path: R@plant";
+    const LETTER: &str = "Glocal-Dead-Subject: r.x";
+
+    fn block(lines: &[&str]) -> Vec<u8> {
+        format!("NATS/1.0\r\n{}\r\n\r\n", lines.join("\r\n")).into_bytes()
+    }
+
+    #[test]
+    fn a_stamp_is_read_as_it_was_written() {
+        let block = block(&["Nats-TTL: 5", STAMP, "Nats-Stream-Source: R", PATH, LETTER]);
+        let stamp = Stamp::of(&block).unwrap();
+        assert_eq!(stamp, Stamp { ns: 9, seq: 7, stream: "a@b", store: "plant", subject: "r.x" });
+        assert_eq!(format!("{ORIGIN_HEADER}: {stamp}"), STAMP);
+    }
+
+    #[test]
+    fn only_a_line_before_the_path_counts() {
+        for lines in [&[STAMP][..], &[PATH, STAMP], &[PATH, STAMP, PATH], &[STAMP, "glocal-path: R@plant"]] {
+            assert!(!Stamp::is_in(&block(lines)), "{lines:?}");
+        }
+        let letter = block(&[LETTER, STAMP, PATH]);
+        assert_eq!((Stamp::of(&letter), Stamp::is_in(&letter)), (None, true));
+    }
+
+    #[test]
+    fn a_malformed_value_is_no_stamp() {
+        for value in ["", "9 7 R@plant", "-9 7 R@plant r", "9 7 R r", "9 7 R\0@plant r", "9 7 R@ r", "9 7 R@plant r x"]
+        {
+            assert_eq!(Stamp::of(&block(&[&format!("{ORIGIN_HEADER}: {value}"), PATH])), None, "{value:?}");
+        }
+    }
+}

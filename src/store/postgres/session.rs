@@ -1,0 +1,83 @@
+//! Statements of another program than a broker, over connections that are made and verified as those of a cell.
+
+use std::time::Duration;
+
+use tokio_postgres::error::DbError;
+use tokio_postgres::{Client, Row};
+
+use super::address::Database;
+use super::failure::Failure;
+use super::pool::{Parameters, Pool, RetryPolicy};
+
+/// Longest wait for the answer to a statement. The system finds a dead host much sooner.
+const STATEMENT_WAIT: Duration = Duration::from_secs(120);
+
+/// Connection to the host of a database that accepts writes. It is made when a statement needs it.
+///
+/// Each call blocks its thread, and is one transaction. It must be harmless to run it twice.
+#[derive(Debug)]
+pub struct Session(Pool);
+
+/// Reason why a statement of a [`Session`] has no result.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum SessionError {
+    /// There is no connection, or no answer. The text has the next step.
+    #[error("{0}")]
+    Unanswered(String),
+    /// The server has answered with an error.
+    #[error("{}", .0.message())]
+    Refused(Box<DbError>),
+}
+
+impl Session {
+    /// Returns a session, without I/O.
+    #[must_use]
+    pub fn new(database: Database) -> Self {
+        Self(Pool::new(database))
+    }
+
+    /// Runs one statement, and returns its rows.
+    ///
+    /// # Errors
+    /// [`SessionError`].
+    pub fn query(&self, sql: &str, values: &Parameters<'_>) -> Result<Vec<Row>, SessionError> {
+        self.run(async |client| client.query_typed(sql, values).await)
+    }
+
+    /// Runs one statement, and returns the number of rows that it has changed.
+    ///
+    /// # Errors
+    /// [`SessionError`]. The statement may have had its effect all the same.
+    pub fn execute(&self, sql: &str, values: &Parameters<'_>) -> Result<u64, SessionError> {
+        self.run(async |client| client.execute_typed(sql, values).await)
+    }
+
+    /// Runs one statement, and undoes it.
+    ///
+    /// # Errors
+    /// [`SessionError`].
+    pub fn rehearse(&self, sql: &str, values: &Parameters<'_>) -> Result<(), SessionError> {
+        self.run(async |client| {
+            client.batch_execute("BEGIN").await?;
+            let result = client.execute_typed(sql, values).await;
+            client.batch_execute("ROLLBACK").await?;
+            result.map(drop)
+        })
+    }
+
+    /// Runs several statements.
+    ///
+    /// # Errors
+    /// [`SessionError`].
+    pub fn script(&self, sql: &str) -> Result<(), SessionError> {
+        self.run(async |client| client.batch_execute(sql).await)
+    }
+
+    fn run<T>(&self, work: impl AsyncFn(&Client) -> Result<T, tokio_postgres::Error>) -> Result<T, SessionError> {
+        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age < STATEMENT_WAIT };
+        self.0.run(&policy, work).map_err(|Failure { text, answer, .. }| match answer {
+            Some(answer) => SessionError::Refused(answer),
+            None => SessionError::Unanswered(text),
+        })
+    }
+}
