@@ -61,7 +61,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   devices    devices with passwords work through 'glocal proxy', also in Chromium and beside a flood; with 5,000 of them it keeps its bounds
              (run/tests/mqtt_proxy_test.sh). RSA, requests and PKCS #12 connect with OpenSSL and Java (run/tests/device_keys_test.sh; 5 min)
   usage      the usage of twelve tenants is exact through kills, restores and wrong clocks, and a large month is listed in time
-             (run/tests/usage_test.sh). An export and an import of 300 MB survive kills (run/tests/export_test.sh --large; 10 min in all)
+             (run/tests/usage_test.sh). An export and an import of 300 MB survive kills (run/tests/export_test.sh --large), and
+             change nothing that a client can observe (run/tests/round_trip_test.sh, with 20 seeds; 15 min in all)
   sessions   beside a greedy name, stored MQTT sessions lose nothing and are not refused, through cuts, kills and restores
              (run/tests/mqtt_model_test.sh; as many seeds as fit 10 min). Its fixed cases pass, also with 10,000 sleeping devices (5 min)
   judge      devices get from a hub and a site what they get from two Mosquittos with a bridge, through slow links, cuts, restarts and
@@ -326,6 +327,7 @@ part_usage() {
     run/tests/usage_test.sh || failed=1
     run/tests/usage_test.sh --bench || failed=1
     run/tests/export_test.sh --large || failed=1
+    run/tests/round_trip_test.sh {1..20} || failed=1
     return "$failed"
 }
 

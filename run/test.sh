@@ -99,7 +99,7 @@ start_if_possible() {
 
 machine() {
     local essential=(cargo cc make flock prlimit kill openssl) others=(git systemd-analyze python node postgres pgbouncer curl jq faketime mosquitto small_tls)
-    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces own_namespaces tun tinyproxy)
+    $QUICK || others+=(node_20 nats_server promtool chromium ip namespaces own_namespaces tun tinyproxy nginx)
     set_up_machine "${essential[@]}" "${others[@]}"
     require "${essential[@]}"
     if $COMPLETE; then require "${others[@]}"; fi
@@ -203,6 +203,7 @@ declare -A NEEDS=(
     [forward_test]='python jq mosquitto' [forward_sql_test]='python jq openssl postgres' [metered_test]=jq [mqtt_model_test]=python
     [routine_test]='jq ip namespaces mosquitto' [mqtt_proxy_test]='python node jq curl mosquitto' [device_keys_test]='jq curl'
     [usage_test]='python node jq' [export_test]=jq [late_answers_test]='jq faketime mosquitto' [figures_test]=python [years_test]='python ip own_namespaces'
+    [round_trip_test]='python jq' [replace_mosquitto_test]='python jq openssl mosquitto nginx'
     [tenant_file_test]='jq ip namespaces' [room_test]='jq own_namespaces' [stolen_site_test]=jq [purposes_test]='python node jq mosquitto'
 )
 
@@ -219,6 +220,7 @@ SECOND_SUITES=(
     one_way_loss_test                                     # beside federation_failover_test
     tenant_file_test                                      # beside the module 'tenant_file'
     room_test                                             # beside years_test
+    round_trip_test replace_mosquitto_test                # beside export_test and mqtt_proxy_test
     released_names_test                                   # beside the module 'samples'
     {late_answers,migrate,on_call,page,status}_test       # beside the tests of their crates
     # Beside the commands in their guides:

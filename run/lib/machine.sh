@@ -9,7 +9,7 @@ declare -A PACKAGES=(
     [cc]='gcc libc6-dev' [make]=make [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
-    [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [mosquitto]='mosquitto mosquitto-clients'
+    [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [nginx]=nginx-light [mosquitto]='mosquitto mosquitto-clients'
     [small_tls]='gcc libc6-dev libbearssl-dev libmbedtls-dev libwolfssl-dev'
     [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base [strace]=strace
     [java]=default-jdk-headless [systemd-nspawn]=systemd-container
@@ -73,8 +73,8 @@ has() {
 } >/dev/null 2>&1
 
 install_packages() {
-    local need packages=() printed had_mosquitto=false
-    ! type -P mosquitto >/dev/null || had_mosquitto=true
+    local need packages=() printed server new_servers=()
+    for server in mosquitto nginx; do type -P "$server" >/dev/null || new_servers+=("$server"); done
     for need in "$@"; do
         if [ -n "${PACKAGES[$need]:-}" ] && ! has "$need"; then read -ra packages <<<"${packages[*]} ${PACKAGES[$need]}"; fi
     done
@@ -85,8 +85,10 @@ install_packages() {
     # Tests start their own servers. With SYSTEMD_OFFLINE, a package does not start its service.
     printed=$(SYSTEMD_OFFLINE=1 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" 2>&1) ||
         tail -n 5 <<<"$printed" >&2
-    # Mosquitto's service would take clients without a login after the next boot.
-    if ! $had_mosquitto && type -P mosquitto >/dev/null; then update-rc.d mosquitto disable >/dev/null 2>&1 || true; fi
+    # Mosquitto's service would take clients without a login after the next boot, and that of nginx would open port 80.
+    for server in "${new_servers[@]}"; do
+        if type -P "$server" >/dev/null; then update-rc.d "$server" disable >/dev/null 2>&1 || true; fi
+    done
 }
 
 # from_conda NAME PACKAGE…: installs packages of conda-forge in TOOLS_DIR/NAME, and puts their commands first in the path. They use the

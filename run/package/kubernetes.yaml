@@ -42,6 +42,8 @@ spec:
             - { name: native, containerPort: 32010 }
             - { name: quic, containerPort: 32011, protocol: UDP }
             - { name: nats, containerPort: 4222 }
+            # The broker opens this port if its token has --mqtt-port 8883.
+            - { name: mqtt, containerPort: 8883 }
             - { name: ops, containerPort: 32080 }
           # There is no probe of liveness: a broker that waits for its controller has no open port yet, and one that fails ends.
           # The streams of one tenant must not take the only pod from all others.
@@ -77,6 +79,7 @@ spec:
     - { name: native, port: 32010, targetPort: native }
     - { name: quic, port: 32011, targetPort: quic, protocol: UDP }
     - { name: nats, port: 4222, targetPort: nats }
+    - { name: mqtt, port: 8883, targetPort: mqtt }
 ---
 # The metrics need no credentials, and show the names of tenants. Add a rule for port 32080 that admits only your Prometheus.
 apiVersion: networking.k8s.io/v1
@@ -93,3 +96,4 @@ spec:
         - { port: native }
         - { port: quic, protocol: UDP }
         - { port: nats }
+        - { port: mqtt }

@@ -60,12 +60,35 @@ check 'an interrupted export is not imported' fails_with 'not complete' on new i
 check 'it goes on' on app export "$OUT"
 check 'and gives the same file' cmp "$OUT/streams/log.jsonl" "$RUN/log.jsonl"
 
+# with_file PATH COMMAND…: tries an import of the log while the command has put something else in the place of one file.
+with_file() {
+    local status=0
+    mv "$OUT/$1" "$RUN/aside" && "${@:2}" "$OUT/$1"
+    (ulimit -d $((256 * 1024)) && on new import "$OUT" --stream log) || status=$?
+    rm "$OUT/$1" && mv "$RUN/aside" "$OUT/$1"
+    return "$status"
+}
+nest() { { printf '{"origin":[' && head -n "$1" < <(yes '{"":0},') | tr -d '\n' && say '0]}'; } >"$2"; }
+check 'a link to a file is not followed' fails_with 'symbolic link' with_file streams/log.jsonl ln -s "$RUN/log.jsonl"
+check 'nor one to a directory' fails_with 'symbolic link' with_file streams ln -s "$RUN/aside"
+check 'a pipe holds nothing up' fails_with 'no plain file' with_file streams/log.json mkfifo
+check 'a description of 58 MB is refused' fails_with 'larger than' with_file streams/log.json truncate -s 58M
+check 'so is a smaller one that would fill the memory' fails_with 'more contents' with_file streams/log.json nest 2000000
+check 'and such a line' fails_with 'log.jsonl:1: it has more contents' with_file streams/log.jsonl nest 2000000
+check 'and one without an end' fails_with 'line is longer' with_file streams/log.jsonl truncate -s 100G
+
 { printf '\xef\xbb\xbf' && sed 's/$/\r/' "$RUN/log.jsonl" && say; } >"$OUT/streams/log.jsonl"
 check 'the import works, also with a file from Windows' on new import "$OUT"
 check 'a second one changes nothing' on new import "$OUT"
-for stream in log jobs KV_config; do check "$stream has the same messages, sequences and times" same_messages $stream; done
+for stream in log jobs KV_config OBJ_files; do check "$stream has the same messages, sequences and times" same_messages $stream; done
 check 'the key has its value' cmp <(on new kv get config a/b --raw) "$RUN/binary"
 check 'the object has its contents' cmp <(on new object get files '../up/ü.bin' --output -) "$RUN/binary"
+say changed >"$OUT/objects/files/%2E.%2Fup%2F%C3%BC.bin"
+must 'the bucket is deleted' on new stream delete OBJ_files --yes
+check 'a changed object is refused' fails_with 'remove sha256' on new import "$OUT" --bucket files
+sed -i /sha256/d "$OUT"/objects/files.facts/*
+check 'unless the user wants it' on new import "$OUT" --bucket files
+check 'the bucket then has the change' same "$(on new object get files '../up/ü.bin' --output -)" changed
 check 'the worker goes on with the next job' grep second <(on new stream pull jobs --count 1)
 
 # origins HOST OPTION…
@@ -88,6 +111,9 @@ must 'they are exported' on app export "$RUN/collected" --stream readings
 check 'the export shows the same' same "$(jq -c .origin "$RUN/collected/streams/readings.jsonl")" "$(origins hq)"
 check 'the import takes the largest one, too' on new import "$RUN/collected"
 check 'and keeps their identities' same_messages readings
+must "the site's store is exported" on hq export "$RUN/of-site" --site plant
+check 'an import at a site leaves out what the home has' grep 'readings is left out' <(on hq import "$RUN/of-site" --site plant 2>&1)
+must 'the stream gets a consumer' on hq stream create readings --consumer worker
 check 'a worker sees the same' same "$(on hq stream pull readings --count 3 --json | jq -c .origin)" "$(origins hq)"
 
 check 'the removal of a tenant points to the export' grep "'glocal export DIR'" <(on hq fabric remove tenant acme --yes 2>&1)

@@ -319,7 +319,7 @@ case_waits() {
     waits_for 'synchronous standby' 1 postgres_set "$DB" synchronous_standby_names ''
 
     must 'the table moves to the small disk' sql 'ALTER TABLE glocal_messages SET TABLESPACE small'
-    noise disk 1500000 | on lone stream put waits.large >/dev/null
+    noise 1500000 | on lone stream put waits.large >/dev/null
     waits_for "make room on the database's disk" 1 mount -o remount,size=20m "$SMALL_DISK"
     check 'the table has each message once' has_rows 22
 }

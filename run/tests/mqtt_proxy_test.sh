@@ -111,13 +111,21 @@ say 'old:$6$c2FsdA==$aGFzaA==' >>"$RUN/logins"
 must 'its login is removed' login remove-login press-0003
 wait "$REMOVED" && STATUS=0 || STATUS=$?
 check 'that ends its connection and refuses the next, beside a faulty line' same "$STATUS" 4
-check 'a start names that line' fails_with 'logins:5: only hashes' on proxy proxy --mqtt 0 --logins "$RUN/logins" --devices "$RUN/devices"
+must 'a start passes that line' restart_proxy
+check 'and names it' has_said proxy 'logins:5: the hash is damaged.*old is refused'
 must 'the line can be removed' login remove-login old
+head -c 4096 /dev/zero >>"$RUN/logins"
+must 'so can a login, after a crash has left NUL bytes' login remove-login john.doe
+check 'it is refused' eventually 20 ends_with 4 as_john
+check 'a name of digits is printed as devices send it' same "$(login add-login 4711 2>/dev/null | cut -d, -f1)" 4711
 must 'a certificate is revoked' on hq revoke --agent acme/hq/press-0004
 check 'MQTT 3.1.1 gets its code' ends_with 5 as press-0004 pub -m a
 check 'MQTT 5, too' ends_with 135 as press-0004 pub -m a -V 5
 check 'a password in place of the name is refused' ends_with 4 mosquitto_pub -p "$PLAIN" -u "$(password_of press-0001)" -P press-0001 -t a -m a
-check 'the metrics count refusals' metric_is 'refusals_total{reason="broker"}' 1
+check 'the metrics count refusals' metric_is 'refusals_total{reason="certificate"}' 2
+sed 's,^administrators = \["hq/admin",&\, "hq/press-0002",' "$(state_of hq)/fabric/plan.toml" >"$RUN/plan.toml"
+must "a device's name becomes that of an administrator" on hq fabric apply "$RUN/plan.toml" --yes --wait
+check 'its password no longer admits it' eventually 20 ends_with 5 as press-0002 pub -m a
 
 say '── a device that cannot stay connected'
 head -c 1059536 /dev/zero >"$RUN/large"
@@ -138,6 +146,10 @@ if [ "$MODE" = full ]; then
     must 'before the proxy has renewed' on hq fabric rekey --finish --force
     check 'it follows by itself' eventually 90 as press-0001 pub -m a
 fi
+
+mv "$RUN/logins" "$RUN/logins.away"
+check 'a missing file of logins is named' eventually 20 has_said proxy 'logins is gone'
+mv "$RUN/logins.away" "$RUN/logins"
 
 cut -d, -f2 "$RUN"/{passwords,chosen}.csv >"$RUN/secrets"
 check 'no log has a password' finds_none -lFf "$RUN/secrets" "$RUN"/{proxy,earlier}.err "$RUN/logins" "$(log_file hq)"

@@ -62,7 +62,8 @@ for options in '' '-c -i press -q 1'; do
     read -ra words <<<"$options"
     answers_an_order "${words[@]}" &
     check "the answer arrives, with the options '$options'" eventually 30 gets_answer --class ctrl
-    check 'the device has its confirmation' wait $!
+    wait $! && status=0 || status=$?
+    check 'the device has its confirmation' same "$status" 0
 done
 stop_subscriber audit
 

@@ -1,27 +1,19 @@
-//! `glocal export` and `glocal import`: a tenant's streams and buckets as files that other programs can read. `docs/EXPORT.md` has the layout.
-//!
-//! Both are ordinary clients. Neither keeps more than a batch in memory, and each can be repeated after an interruption: an export finds its
-//! place in its files, and an import in the store.
+//! `glocal export` and `glocal import`: a tenant's streams and buckets as files that other programs can read.
 
-mod layout;
-mod line;
-mod objects;
-mod read_stream;
-mod values;
-mod write_stream;
-
+use std::cell::RefCell;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
-use glocal_client::StreamInfo;
+use anyhow::{anyhow, ensure};
+use glocal_archive::{ArchiveError, Exported, Exporter, Host, Importer, Kind, Store};
+use glocal_client::StreamError;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use self::layout::{Contents, Kind, Layout};
 use super::failure::{new_path, with_hint};
-use super::output::{complain, counted, note, print, stderr_is_terminal};
+use super::output::{complain, counted, escape, note, print, stderr_is_terminal};
 use super::stream::{self, Home};
 
 pub(crate) const EXPORT_EXAMPLES: &str = "\
@@ -60,6 +52,10 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    const fn takes_all(&self) -> bool {
+        self.stream.is_empty() && self.bucket.is_empty()
+    }
+
     /// Returns the chosen ones of these streams. A name that is not among them is an error.
     fn choose(&self, mut all: Vec<String>, place: &str) -> anyhow::Result<Vec<String>> {
         let is_bucket = |stream: &str, bucket: &String| matches!(Kind::of(stream), (Kind::Keys | Kind::Objects, name) if name == bucket);
@@ -71,7 +67,7 @@ impl Args {
                 "nothing was changed; name streams with --stream, and buckets with --bucket",
             ));
         }
-        if !self.stream.is_empty() || !self.bucket.is_empty() {
+        if !self.takes_all() {
             all.retain(|stream| self.stream.contains(stream) || self.bucket.iter().any(|name| is_bucket(stream, name)));
         }
         Ok(all)
@@ -82,16 +78,21 @@ impl Args {
 pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let infos = home.repeat("streams", || home.streams.list_streams()).await?;
     let names = args.choose(infos.iter().map(|info| info.config.name.clone()).collect(), &home.store())?;
-    let layout = Layout::new(args.directory);
-    let source = format!("{}@{}", home.client.whoami().tenant, home.site().unwrap_or("home"));
-    let _lock = layout.begin_export(Contents::new(source, names.clone()))?;
+    let terminal = Terminal::new(home);
+    let exporter =
+        Exporter::begin(terminal.store(), &args.directory, names.clone()).map_err(|error| terminal.explain(error))?;
     let mut failures = 0;
     for info in infos.iter().filter(|info| names.contains(&info.config.name)) {
-        let result = export_one(home, &layout, info).await.and_then(|count| check_copies(info).map(|()| count));
-        failures += usize::from(!report(home, &info.config.name, "exported", result)?);
+        let result = Box::pin(exporter.export(info)).await;
+        failures += usize::from(!terminal.report(&info.config.name, "exported", result)?);
     }
-    if args.stream.is_empty() && args.bucket.is_empty() {
+    if args.takes_all() {
         stream::warn_of_closed(home).await?;
+    }
+    if !home.json {
+        note(
+            "rules, certificates and stored MQTT sessions are no part of an export; 'glocal tenant show' prints the rules",
+        );
     }
     if home.site().is_none() && !home.json {
         note("if your tenant has sites with streams of their own, export each with --site");
@@ -99,77 +100,27 @@ pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
     conclude(names.len(), failures)
 }
 
-/// Fails if messages that belong into a stream wait at an origin, so that its export lacks them.
-fn check_copies(info: &StreamInfo) -> anyhow::Result<()> {
-    // A source for all sites also lists those without the stream. A complete mirror is meant to be read in a cut.
-    let stopped = info.sources.iter().filter(|copy| copy.cause.is_some() && copy.state != "missing");
-    let behind = stopped.chain(info.mirror.iter().filter(|mirror| mirror.cause.is_some() && !mirror.is_complete));
-    let origins = Vec::from_iter(behind.map(|copy| format!("{} ({})", copy.origin(), copy.state)));
-    ensure!(
-        origins.is_empty(),
-        "it is exported, but lacks the messages that wait at {}; export these there with --site, or everything into a new \
-         directory when the copy is current",
-        origins.join(", ")
-    );
-    Ok(())
-}
-
-async fn export_one(home: &Home, layout: &Layout, info: &StreamInfo) -> anyhow::Result<u64> {
-    let name = &info.config.name;
-    if let Some(count) = read_stream::finished(layout, info)? {
-        if Kind::of(name).0 != Kind::Objects {
-            let advice = "the earlier export is damaged; use a new directory";
-            line::Lines::check(&layout.path(name, ".jsonl"), count).context(advice)?;
-        }
-        complain("note", &format!("{name} was exported before, and stays as it was then"));
-        return Ok(count);
-    }
-    let mut description = read_stream::describe(home, layout, info).await?;
-    let count = match Kind::of(name).0 {
-        Kind::Objects => objects::export(home, layout, name).await?,
-        Kind::Stream | Kind::Keys => read_stream::export(home, layout, &mut description).await?,
-    };
-    if Kind::of(name).0 == Kind::Keys {
-        values::write(layout, name)?;
-    }
-    description.count = Some(count);
-    layout.write_description(name, &description)?;
-    Ok(count)
-}
-
 /// Runs `glocal import`.
 pub(crate) async fn import(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
-    let layout = Layout::new(args.directory.clone());
-    let names = args.choose(layout.contents()?.streams, "the export")?;
-    let descriptions =
-        names.iter().map(|name| layout.finished_description(name)).collect::<anyhow::Result<Vec<_>>>()?;
+    let terminal = Terminal::new(home);
+    let importer = Importer::open(terminal.store(), &args.directory).map_err(|error| terminal.explain(error))?;
+    let mut names = args.choose(importer.streams().to_vec(), "the export")?;
+    if args.takes_all() {
+        for name in names.extract_if(.., |name| importer.comes_from_home(name)) {
+            let reason = "it is at every site, and the home would collect its messages a second time";
+            complain(
+                "warning",
+                &format!("{name} is left out: {reason}; name it with --stream if the home's export lacks some"),
+            );
+        }
+    }
+    names.iter().try_for_each(|name| importer.check_complete(name)).map_err(|error| terminal.explain(error))?;
     let mut failures = 0;
-    for (name, description) in names.iter().zip(descriptions) {
-        let result = match Kind::of(name).0 {
-            Kind::Objects => objects::import(home, &layout, name, &description).await,
-            Kind::Stream | Kind::Keys => write_stream::import(home, &layout, name, &description).await,
-        };
-        failures += usize::from(!report(home, name, "imported", result)?);
+    for name in &names {
+        let result = Box::pin(importer.import(name)).await.map(|count| Exported { count, left_behind: Vec::new() });
+        failures += usize::from(!terminal.report(name, "imported", result)?);
     }
     conclude(names.len(), failures)
-}
-
-/// Prints the result of one stream. Returns false if it has failed.
-fn report(home: &Home, stream: &str, verb: &str, result: anyhow::Result<u64>) -> anyhow::Result<bool> {
-    let (kind, name) = Kind::of(stream);
-    let (count, error) = match result {
-        Ok(count) => (Some(count), None),
-        Err(error) => (None, Some(format!("{error:#}"))),
-    };
-    let error = error.map(|text| text.strip_prefix(&format!("stream {stream}: ")).unwrap_or(&text).to_owned());
-    if let Some(error) = error.as_ref().filter(|_| !home.json) {
-        complain("error", &format!("{} {name}: {error}", kind.noun()));
-        return Ok(false);
-    }
-    let document = json!({ "stream": stream, "count": count, "error": error });
-    let amount = counted(count.unwrap_or(0), if kind == Kind::Objects { "object" } else { "message" });
-    print(home.json, &document, |out| out.line(&format!("{} {name}: {amount} {verb}", kind.noun())))?;
-    Ok(error.is_none())
 }
 
 fn conclude(all: usize, failures: usize) -> anyhow::Result<ExitCode> {
@@ -180,12 +131,87 @@ fn conclude(all: usize, failures: usize) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a bar for one stream, which disappears when it is dropped.
-fn progress(name: &str, length: u64) -> ProgressBar {
-    let bar = if stderr_is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
+/// Shows the work on one stream after the other.
+struct Terminal<'h> {
+    home: &'h Home,
+    /// It disappears when it is dropped.
+    bar: RefCell<Option<ProgressBar>>,
+}
+
+impl<'h> Terminal<'h> {
+    const fn new(home: &'h Home) -> Self {
+        Self { home, bar: RefCell::new(None) }
+    }
+
+    const fn store(&self) -> Store<'_> {
+        Store { client: &self.home.client, streams: &self.home.streams, timeout: self.home.timeout, host: self }
+    }
+
+    fn explain(&self, error: ArchiveError) -> anyhow::Error {
+        match error {
+            ArchiveError::Store { about, source } => self.home.advised(&about, *source),
+            ArchiveError::Directory { cause, hint } => with_hint(anyhow!(cause), hint),
+            error => error.into(),
+        }
+    }
+
+    /// Prints the result of one stream. Returns false if it has failed.
+    fn report(&self, stream: &str, verb: &str, result: Result<Exported, ArchiveError>) -> anyhow::Result<bool> {
+        self.bar.take();
+        let (kind, name) = Kind::of(stream);
+        let title = format!("{} {name}", if kind == Kind::Stream { "stream" } else { "bucket" });
+        let (count, left_behind, error) = match result {
+            Ok(Exported { count, left_behind }) => (Some(count), left_behind, None),
+            Err(error) => (None, Vec::new(), Some(format!("{:#}", self.explain(error)))),
+        };
+        let error = error.map(|text| text.strip_prefix(&format!("stream {stream}: ")).unwrap_or(&text).to_owned());
+        if let Some(error) = error.as_ref().filter(|_| !self.home.json) {
+            complain("error", &format!("{title}: {error}"));
+            return Ok(false);
+        }
+        let mut document = json!({ "stream": stream, "count": count, "error": error });
+        if let Some(members) = document.as_object_mut().filter(|_| !left_behind.is_empty()) {
+            members.insert("left_behind".to_owned(), json!(left_behind));
+        }
+        let amount = counted(count.unwrap_or(0), if kind == Kind::Objects { "object" } else { "message" });
+        print(self.home.json, &document, |out| out.line(&escape(format!("{title}: {amount} {verb}").as_bytes())))?;
+        for loss in left_behind.iter().filter(|_| !self.home.json) {
+            complain("warning", &format!("{title} moves without {loss}"));
+        }
+        Ok(error.is_none())
+    }
+}
+
+impl Host for Terminal<'_> {
+    fn outlasts<'h>(&'h self, error: &'h StreamError) -> Pin<Box<dyn Future<Output = bool> + 'h>> {
+        Box::pin(self.home.waits_out(error))
+    }
+
+    fn note_answer(&self) {
+        self.home.note_answer();
+    }
+
+    fn tell(&self, kind: &str, line: &str) {
+        self.bar.take();
+        complain(kind, line);
+    }
+
+    fn progress(&self, stream: &str, done: u64, total: u64) {
+        if !stderr_is_terminal() {
+            return;
+        }
+        let mut shown = self.bar.borrow_mut();
+        let bar = shown.get_or_insert_with(|| new_bar(stream));
+        bar.set_length(total);
+        bar.set_position(done);
+    }
+}
+
+fn new_bar(stream: &str) -> ProgressBar {
+    let bar = ProgressBar::new(0).with_prefix(escape(stream.as_bytes()));
     if let Ok(style) = ProgressStyle::with_template("{prefix} {bar:30.cyan} {percent} %, {eta} left") {
         bar.set_style(style);
     }
     bar.enable_steady_tick(Duration::from_millis(200));
-    bar.with_prefix(super::output::escape(name.as_bytes()))
+    bar
 }

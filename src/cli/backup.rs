@@ -21,6 +21,7 @@ mod key;
 mod layout;
 mod list;
 mod marks;
+mod proxies;
 mod report;
 pub(super) mod restore;
 mod root_key;

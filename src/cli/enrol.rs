@@ -28,7 +28,7 @@ use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
 
 use self::folder::Folder;
-pub(crate) use self::folder::{device_options, is_marked_as_device, mark_as_device, update_forms};
+pub(crate) use self::folder::update_forms;
 use self::forms::{Form, Forms};
 use self::report::{Outcome, Report};
 use super::control::{WaitArgs, tenant_id};

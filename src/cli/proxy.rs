@@ -1,31 +1,20 @@
-//! `glocal proxy`: ports for programs that cannot use a certificate. This file has the one for NATS, and [`mqtt`] has those for devices.
-//!
-//! Each NATS client gets a session of its own at a broker, and the proxy passes its bytes on unchanged. When that session ends, so does
-//! the client's connection. NATS clients then connect again and renew their subscriptions, and the proxy dials any broker that
-//! answers, with the certificate as it is by then.
+//! `glocal proxy`: ports for programs that cannot use a certificate. This file starts the one for NATS, and [`mqtt`] those for devices.
 
-mod greeting;
-mod listening;
 mod login;
 mod mqtt;
-mod passwords;
-mod relay;
 
-use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use glocal_client::{ConnectError, ConnectOptions};
-use glocal_core::limits::PROXY_GREETINGS_MAX;
+use glocal_proxy::nats::{self, Relay};
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use self::listening::{ACCEPT_PAUSE, address, tell_ready};
-use self::relay::Relay;
 use super::connect::ConnectArgs;
 use super::failure::new_path;
 use super::input::read_password;
@@ -47,7 +36,9 @@ address needs a password, which clients send as their password with any user, or
 Nothing between a client and the proxy is encrypted.
 
 MQTT: each login acts as the client in the folder of its name, and the proxy renews these certificates.
-It then opens no port for NATS. The package has a service: systemctl enable --now glocal-proxy@NAME";
+It then opens no port for NATS. The package has a service: systemctl enable --now glocal-proxy@NAME
+
+SIGHUP makes the proxy read its files again.";
 
 /// Arguments of `glocal proxy`.
 #[derive(Debug, clap::Args)]
@@ -91,6 +82,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Err(usage(problem, "add --password-file FILE, or listen on 127.0.0.1"));
     }
     block_on(async move {
+        let hangups = signal(SignalKind::hangup())?;
         // This session names the client, explains a refusal, and starts the renewal of the certificate.
         let client = args.connect.connect(true).await?;
         let options = client.options().clone();
@@ -106,10 +98,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let agent = [Some(&identity.tenant), identity.region.as_ref(), identity.agent.as_ref()];
         let agent = agent.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("/");
         announce(&args, address, &agent)?;
-        tokio::select! {
-            () = accept(listener, Arc::new(Relay::new(options, info, password, address))) => {}
-            () = interrupted() => {}
-        }
+        let relay = Arc::new(Relay::new(options, info, password, address, complain));
+        tokio::spawn(nats::serve(listener, Arc::clone(&relay)));
+        let reload = || match args.password_file.as_deref().map(read_password) {
+            Some(Ok(password)) => relay.set_password(password),
+            Some(Err(error)) => complain("warning", &format!("{error:#}; the earlier password stays in force")),
+            None => {}
+        };
+        reload_until_interrupted(hangups, reload).await;
         Ok(ExitCode::SUCCESS)
     })
 }
@@ -140,24 +136,31 @@ fn announce(args: &Args, address: SocketAddr, agent: &str) -> anyhow::Result<()>
     tell_ready(args.ready_file.as_deref(), &[url])
 }
 
-async fn accept(listener: TcpListener, relay: Arc<Relay>) {
-    // One entry for each client that has not sent `CONNECT`. Dropping an entry evicts its client.
-    let mut places: VecDeque<oneshot::Sender<()>> = VecDeque::new();
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                relay.count_refusal(&format!("no connection can be accepted: {error}"));
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        places.retain(|place| !place.is_closed());
-        if places.len() == PROXY_GREETINGS_MAX {
-            places.pop_front();
+/// Parses the address of a port.
+fn address(text: &str) -> Result<SocketAddr, String> {
+    match text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
+        Ok(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
+        Err(_) => text
+            .parse()
+            .map_err(|_| "a port, or an IP address with a port such as 127.0.0.1:4222, is needed".to_owned()),
+    }
+}
+
+/// Writes the file of `--ready-file`.
+fn tell_ready(file: Option<&Path>, urls: &[String]) -> anyhow::Result<()> {
+    let Some(file) = file else { return Ok(()) };
+    std::fs::write(file, urls.join("\n") + "\n").with_context(|| format!("cannot write '{}'", file.display()))
+}
+
+/// Calls `reload` for each SIGHUP, until a signal ends the command.
+async fn reload_until_interrupted(mut hangups: Signal, reload: impl Fn()) {
+    let reloading = async {
+        while hangups.recv().await.is_some() {
+            reload();
         }
-        let (place, eviction) = oneshot::channel();
-        places.push_back(place);
-        tokio::spawn(Arc::clone(&relay).serve(stream, eviction));
+    };
+    tokio::select! {
+        () = reloading => {}
+        () = interrupted() => {}
     }
 }

@@ -4,10 +4,15 @@
 pub(crate) fn cell(text: &str) -> String {
     let is_formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
     let mark = if is_formula || text.starts_with(|first: char| first.is_ascii_digit()) { "'" } else { "" };
+    quoted_cell(&format!("{mark}{text}"))
+}
+
+/// Returns a cell from which a reader of CSV gets exactly this text.
+pub(crate) fn quoted_cell(text: &str) -> String {
     if text.contains([',', ';', '"', '\n', '\r']) {
-        format!("\"{mark}{}\"", text.replace('"', "\"\""))
+        format!("\"{}\"", text.replace('"', "\"\""))
     } else {
-        format!("{mark}{text}")
+        text.to_owned()
     }
 }
 

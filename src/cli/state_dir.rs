@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
+pub(crate) use glocal_node::os::proxies::SERVICE_DIRECTORY;
 use rustix::process::geteuid;
-
-/// Directory of the package's service.
-pub(crate) const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
 
 /// Returns the directory of the broker if no flag names one.
 pub(crate) fn default_directory() -> Option<PathBuf> {

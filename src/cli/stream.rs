@@ -37,7 +37,6 @@ mod worker;
 pub(super) use create::grows_unseen;
 pub(super) use delete::{confirm, confirm_named};
 pub(super) use findings::warn as warn_of_damage;
-pub(super) use get::origin_fact;
 pub(super) use home::{Home, Remote, advice, name, site};
 pub(super) use paced::Paced;
 pub(super) use report::{print_list, warn_of_closed};

@@ -6,6 +6,9 @@ use glocal_core::headers::Headers;
 use glocal_core::home::PATH_HEADER;
 use glocal_core::name::SiteName;
 use glocal_core::origin::{Stamp, split_place};
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The place and time at which a message was first stored.
 ///
@@ -59,6 +62,15 @@ impl Origin {
     #[must_use]
     pub fn id(&self) -> String {
         format!("{} {} {} {}", self.time_ns, self.seq, self.stream, self.subject)
+    }
+
+    /// Returns the object that the commands and an export show.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        let Self { stream, subject, seq, site, .. } = self;
+        let site = site.as_deref().unwrap_or(SiteName::HOME);
+        let time = OffsetDateTime::from(self.time()).format(&Rfc3339).unwrap_or_default();
+        json!({ "id": self.id(), "stream": stream, "subject": subject, "seq": seq, "time": time, "site": site })
     }
 
     /// Returns the time of the first store.

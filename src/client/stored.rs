@@ -31,6 +31,8 @@ pub struct StoredMessage {
     pub payload: Bytes,
     /// Place and time of its first store.
     pub origin: Origin,
+    /// The headers as they are stored, from `NATS/1.0` on.
+    pub header_block: Bytes,
 }
 
 /// One answer to `STREAM.MSG.GET`. Headers and payload are in base64.
@@ -85,9 +87,10 @@ impl Streams {
         }
         let Part { seq, subject, time, .. } = part;
         let time = parse_time(&time)?;
-        let headers = Headers::decode(&headers);
+        let header_block = Bytes::from(headers);
+        let headers = Headers::decode(&header_block);
         let origin = Origin::of(&headers, &Origin::new(stream, &subject, seq, unix_ns(time), self.site_name()));
-        Ok(StoredMessage { seq, subject, time, headers, payload: payload.into(), origin })
+        Ok(StoredMessage { seq, subject, time, headers, payload: payload.into(), origin, header_block })
     }
 
     /// Returns the sequence and the time of a message, without its contents.

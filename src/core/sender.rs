@@ -54,13 +54,19 @@ fn has_claim(block: &[u8]) -> bool {
 /// Returns true if each claim in a block has the form that brokers write, and names a client of a confined region.
 #[must_use]
 pub fn names_only(region: Region<'_>, block: &[u8]) -> bool {
+    claims_only(block, |sender| region.has_sender(sender))
+}
+
+/// Returns true if each claim in a block has the form that brokers write, and names a sender that `is_allowed` accepts.
+#[must_use]
+pub fn claims_only(block: &[u8], is_allowed: impl Fn(&str) -> bool) -> bool {
     if !is_claimed(block) {
         return true;
     }
     let is_true = |line: &[u8]| {
         let value = line.strip_prefix(SENDER_HEADER.as_bytes()).and_then(|rest| rest.strip_prefix(b": "));
         let value = value.and_then(|value| std::str::from_utf8(value.strip_suffix(b"\r\n")?).ok());
-        value.is_some_and(|value| region.has_sender(value))
+        value.is_some_and(&is_allowed)
     };
     let others: Vec<u8> = lines(block).filter(|line| !is_true(line)).flatten().copied().collect();
     !is_claimed(&others)

@@ -3,6 +3,7 @@
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::identity::KeyId;
+use glocal_core::text::decode;
 use rcgen::{KeyPair, RsaKeySize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
@@ -68,11 +69,12 @@ impl Request {
     /// # Errors
     /// [`RequestError`].
     pub fn parse(file: &[u8]) -> Result<Self, RequestError> {
-        // A sequence with a length of one or two bytes.
-        let body = if matches!(file, [0x30, 0x81 | 0x82, ..]) {
-            est::encode_base64(file)
+        let body = if let Some(der) = est::request_in(file) {
+            est::encode_base64(der)
         } else {
-            let text = glocal_core::text::decode(file).map_err(|_| RequestError::Malformed)?.text;
+            // A program in C may have written the NUL that ends its string.
+            let string = file.split(|byte| *byte == 0).next().unwrap_or_default();
+            let text = decode(file).or_else(|_| decode(string)).map_err(|_| RequestError::Malformed)?.text;
             // OpenSSL can print a description before the block, and a key beside it.
             let block = text.split("CERTIFICATE REQUEST-----").nth(1).and_then(|rest| rest.split('-').next());
             est::encode_base64(&est::decode_base64(block.unwrap_or(&text).as_bytes()).ok_or(RequestError::Malformed)?)
@@ -123,6 +125,28 @@ pub async fn is_outdated(chain: &Chain, options: &ConnectOptions) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_and_attributes_may_have_any_form() {
+        use glocal_pki::controller::{OBJECT_IDENTIFIER, SEQUENCE, der};
+        use rcgen::{PublicKeyData as _, SigningKey as _};
+
+        let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        let challenge = |tag, text: &[u8]| {
+            let kind = der(OBJECT_IDENTIFIER, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 7]);
+            der(0xa0, &der(SEQUENCE, &[kind, der(0x31, &der(tag, text))].concat()))
+        };
+        for attributes in [Vec::new(), challenge(0x16, b"ia5"), challenge(0x1e, b"\0b"), challenge(0x13, b"c\0")] {
+            let info = der(SEQUENCE, &[vec![2, 1, 0, SEQUENCE, 0], key.subject_public_key_info(), attributes].concat());
+            let signature = der(3, &[vec![0], key.sign(&info).unwrap()].concat());
+            let file =
+                der(SEQUENCE, &[info, der(SEQUENCE, &der(OBJECT_IDENTIFIER, &[0x2b, 0x65, 0x70])), signature].concat());
+            let pem = Request::parse(&file).unwrap().to_pem();
+            for file in [[&file[..], b"\0"].concat(), [pem.as_bytes(), b"\0\0"].concat()] {
+                assert_eq!(Request::parse(&file).unwrap().key(), glocal_pki::key_id(&key.subject_public_key_info()));
+            }
+        }
+    }
 
     #[test]
     fn each_way_to_save_a_request_gives_its_key() {

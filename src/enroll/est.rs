@@ -5,7 +5,6 @@ use base64::prelude::BASE64_STANDARD;
 use glocal_core::name::Label;
 use glocal_pki::controller::{OBJECT_IDENTIFIER, SEQUENCE, der};
 use rustls_pki_types::CertificateDer;
-use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::der_parser::asn1_rs::Any;
 use x509_parser::prelude::FromDer as _;
 
@@ -66,9 +65,14 @@ pub enum RequestError {
 /// [`RequestError`].
 pub fn requested_key(body: &[u8]) -> Result<Vec<u8>, RequestError> {
     let bytes = decode_base64(body).ok_or(RequestError::Malformed)?;
-    let Ok(([], request)) = X509CertificationRequest::from_der(&bytes) else { return Err(RequestError::Malformed) };
-    proof::check(&request)?;
-    Ok(request.certification_request_info.subject_pki.raw.to_vec())
+    let request = proof::Signed::parse(&bytes).ok_or(RequestError::Malformed)?;
+    request.check()?;
+    Ok(request.key.raw.to_vec())
+}
+
+/// Returns the request at the front of a file in DER.
+pub(crate) fn request_in(file: &[u8]) -> Option<&[u8]> {
+    proof::Signed::parse(file).map(|request| request.der)
 }
 
 /// Splits the body of a renewal for another machine into its request, and the old certificate that follows in PEM form.
@@ -125,10 +129,11 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     bytes.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect()
 }
 
-/// Decodes base64 with white space (RFC 8951). Also skips the first and the last line of PEM, which people send by mistake.
+/// Decodes base64 with white space (RFC 8951). Also skips the first and the last line of PEM, which people send by mistake, and
+/// the NUL that ends a string of C.
 pub(crate) fn decode_base64(body: &[u8]) -> Option<Vec<u8>> {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"-----"));
-    let text: Vec<u8> = lines.flatten().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    let text: Vec<u8> = lines.flatten().copied().filter(|byte| *byte != 0 && !byte.is_ascii_whitespace()).collect();
     BASE64_STANDARD.decode(text).ok()
 }
 

@@ -32,6 +32,7 @@ mod error;
 #[doc(hidden)]
 pub mod est;
 mod file;
+pub mod folder;
 mod join;
 mod pin;
 mod renew;

@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::limits::CLIENT_IN_FLIGHT_DEFAULT;
+use glocal_core::limits;
 use glocal_core::text::shell_word;
 use glocal_store::{Database, Session};
 use tokio::sync::Notify;
@@ -28,7 +28,7 @@ use crate::log::{Log, Notice, Side, shortened};
 use crate::queue::{HOLD, Queue};
 
 /// Largest number of rows in one statement.
-const BATCH_ROWS_MAX: usize = CLIENT_IN_FLIGHT_DEFAULT;
+const BATCH_ROWS_MAX: usize = limits::CLIENT_IN_FLIGHT_DEFAULT;
 /// Time without an answer after which the user is told.
 const SILENCE: Duration = Duration::from_secs(5);
 
@@ -86,7 +86,7 @@ impl<'f> Writer<'f> {
     pub(crate) fn warn_of_earlier_rows(&self, consumer: &Consumer) {
         let (info, first_seq) = (&consumer.info, consumer.stream.state.first_seq);
         if self.is_new.take() && info.delivered.consumer_seq > 0 {
-            let [stream, name] = [&info.stream_name, &info.name].map(|name| shell_word(name));
+            let [stream, name] = [&info.stream_name, &info.name].map(shell_word);
             self.log.warn(&format!(
                 "the table {TABLE} is new, but the consumer has delivered messages before; 'glocal stream seek {stream} \
                  {first_seq} --consumer {name}' sends them again, and a second database needs its own --consumer"

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_client::{Client, Publish, Storing, StreamError, Streams};
-use glocal_core::home::PATH_HEADER;
 use glocal_core::limits::{
     HEADERS_BYTES_MAX, MIGRATION_BATCH_BYTES, MIGRATION_BATCH_ITEMS_MAX, MIGRATION_BATCHES_IN_FLIGHT_MAX,
 };
 use glocal_core::name::RawName;
-use glocal_core::origin;
 use glocal_core::text::printable;
 use glocal_stream::protocol::{Message, MigrationBatch};
 use serde::Deserialize;
@@ -73,7 +71,7 @@ impl Target {
         serde_json::from_value(answer).map_err(|_| failure(about, StreamError::Malformed))
     }
 
-    async fn migrate<T: DeserializeOwned>(
+    pub(crate) async fn migrate<T: DeserializeOwned>(
         &self,
         action: &str,
         stream: &Stream,
@@ -107,7 +105,7 @@ impl Target {
         Ok(placed.num_pending)
     }
 
-    pub(crate) async fn open(&self, stream: &Stream) -> Result<Copied, MigrateError> {
+    pub(crate) async fn open(&self, stream: &Stream) -> Result<Value, MigrateError> {
         self.migrate("OPEN", stream, json!({ "last_seq": stream.state.last_seq, "last_time": stream.state.last_ts }))
             .await
     }
@@ -176,9 +174,7 @@ impl Sender<'_> {
 
     /// Refuses a message that no batch can carry.
     fn check(&self, message: &Message) -> Result<(), MigrateError> {
-        // The headers that sources have added do not count. The home tells them from the others.
-        let is_copied = origin::lines(&message.headers).any(|(name, _)| name == PATH_HEADER);
-        let bytes = message.payload.len() + if is_copied { 0 } else { message.headers.len() };
+        let bytes = message.payload.len();
         let flaw = match RawName::parse(message.subject.as_bytes()) {
             Err(error) => format!("has an unusable subject: {error}"),
             Ok(_) if message.headers.len() > HEADERS_BYTES_MAX => {

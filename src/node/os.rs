@@ -6,6 +6,7 @@ pub(crate) mod fine_timer;
 pub mod gauge;
 pub mod last_backup;
 pub mod live;
+pub mod proxies;
 pub(crate) mod random;
 pub(crate) mod reasons;
 pub mod socket;

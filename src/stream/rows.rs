@@ -161,6 +161,16 @@ pub(crate) struct Migration {
     pub(crate) opened_at: Option<u64>,
     /// Time of that sequence. The other server has run all schedules that were due until then.
     pub(crate) served_ns: u64,
+    /// `None` unless the stream comes from an export of Glocal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) import: Option<Import>,
+}
+
+/// Facts about a stream that comes from an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Import {
+    /// [`StreamRow::foreign_seq`] of the exported stream.
+    pub(crate) foreign_seq: u64,
 }
 
 impl StreamRow {
@@ -183,6 +193,12 @@ impl StreamRow {
             defined: None,
             written: None,
         }
+    }
+
+    /// Returns the last sequence whose headers another server may have taken from any client, or 0.
+    pub(crate) fn foreign_seq(&self) -> u64 {
+        let Some(Migration { opened_at: Some(last), import, .. }) = self.migration.as_deref() else { return 0 };
+        import.map_or(*last, |import| import.foreign_seq.min(*last))
     }
 
     /// Returns true while a migration fills the stream.

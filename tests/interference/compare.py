@@ -19,6 +19,7 @@ ACCIDENTS = [
 ]
 ACCIDENTAL_KEYS = {
     "consumer_seq",
+    "delivery",
     "active",
     "active_before",
     "oldest_age",
@@ -33,9 +34,10 @@ ACCIDENTAL_KEYS |= {"Glocal-Mqtt-Writer", "Glocal-Mqtt-Queued"}
 # The time and the sequence of a copied message at its first store.
 ACCIDENTAL_KEYS |= {"Glocal-Origin"}
 # The tenant's usage. The fences of a run count there, too.
-USAGE_KEYS = {"storage", "api", "published", "memory_bytes", "lost", "bytes"}
+USAGE_KEYS = {"storage", "api", "published", "memory_bytes", "lost", "bytes", "used_bytes", "queued_bytes", "retained_bytes"}
 # Sequences and counts of a stream that the actor shares.
 SHARED_KEYS = {"state", "seq", "stream_seq", "redriven", "Nats-Sequence", "Nats-Last-Sequence", "Glocal-Dead-Sequence"}
+SHARED_KEYS |= {"looked", "delivered", "next_new"}
 # Marks of a message that a store has moved. Its sender is that of the original, whose subject is another one.
 MOVED = {"Glocal-Dead-Subject", "Nats-Stream-Source"}
 

@@ -37,8 +37,8 @@ use crate::tidy::{root, text};
 const THREADS: usize = 3;
 /// The first parts of the manual, which are for readers without the repository: start and guides.
 const PARTS_FOR_USERS: usize = 2;
-/// The only script that the README names.
-const TEST_SCRIPT: &str = "run/test.sh";
+/// The only files of the repository that the README names. Its reader has a clone.
+const NAMED_IN_README: [&str; 3] = ["run/test.sh", "run/mesh-up.sh", "mesh-configs/two-region"];
 /// The tutorial for a new user, who must not meet [`LATER_TERMS`] in its text or in the output of its commands.
 const FIRST_TUTORIAL: &str = "docs/FACTORY.md";
 const LATER_TERMS: [&str; 16] = [
@@ -133,7 +133,8 @@ fn tutorials_and_guides_name_no_script_of_the_repository() {
     let mut breaches = Vec::new();
     for page in pages.iter().map(String::as_str).chain(["README.md"]) {
         for (number, line) in text(page).unwrap().lines().enumerate() {
-            let named = scripts(line).filter(|script| !(page.ends_with("README.md") && *script == TEST_SCRIPT));
+            let named =
+                scripts(line).filter(|script| !(page.ends_with("README.md") && NAMED_IN_README.contains(script)));
             breaches.extend(named.map(|script| format!("{page}:{}: {script}", number + 1)));
         }
     }

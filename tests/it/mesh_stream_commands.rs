@@ -130,7 +130,9 @@ async fn lines_keep_their_order_across_batches_and_bytes_stay_unchanged() {
     let mut follower = shell.spawn("pull jobs --ack --follow --json");
     let mut printed = BufReader::new(follower.stdout.take().unwrap()).lines();
     let first = soon("the stored message", printed.next_line()).await.unwrap().unwrap();
-    assert!(first.contains(r#""headers":[["Kind","png"]],"payload_base64":"G1sySgr/""#), "{first}");
+    for member in [r#""headers":[["Kind","png"]],"#, r#""payload_base64":"G1sySgr/""#] {
+        assert!(first.contains(member), "{first}");
+    }
     shell.ok("put jobs.later tick --every 1s").await;
     let second = soon("the scheduled message", printed.next_line()).await.unwrap().unwrap();
     assert!(second.contains(r#""subject":"jobs.later""#), "{second}");

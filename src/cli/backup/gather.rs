@@ -20,7 +20,7 @@ use rustls_pki_types::CertificateDer;
 
 use super::contents::{Contents, Location, SavedFile};
 use super::list::LIST;
-use super::{RESTORED, root_key};
+use super::{RESTORED, proxies, root_key};
 use crate::output::complain;
 
 /// Configuration key that names the file with the store's master key.
@@ -60,6 +60,7 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
     if let Some(fabric) = found.fabric.clone() {
         found.walk(&fabric, Some(BACKUP_DEPTH_MAX))?;
     }
+    found.add_proxies()?;
     found.add_usage()?;
     let bundle = parse_hex(&inventory.bundle).context("the broker's bundle is malformed")?;
     found.insert(Location::State("bundle.glocal".into()), false, bundle.into());
@@ -163,6 +164,34 @@ impl Found {
                 self.walk(&path, Some(depth - 1))?;
             } else if metadata.is_file() && !is_transient(&path, depth.is_none()) && !self.left_out.contains(&path) {
                 self.add_found(&path, metadata.len())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the files of the proxies. A proxy whose files are gone must not cost the streams their backup.
+    fn add_proxies(&mut self) -> anyhow::Result<()> {
+        for proxy in proxies::all(&self.state) {
+            let Ok(proxy) = proxy.inspect_err(|name| {
+                complain("warning", &format!("the proxy {name} is left out: its folders cannot be read"));
+            }) else {
+                continue;
+            };
+            self.insert(Location::State(proxy.record.0), true, proxy.record.1.into());
+            for (file, place) in proxy.files {
+                match read(&file) {
+                    Ok((_, bytes)) if root_key::is_in(&file, &bytes, &self.roots) => {}
+                    Ok((_, bytes)) => self.insert(Location::State(place), false, bytes),
+                    Err(error) => complain(
+                        "warning",
+                        &format!("the proxy {} is saved without {}: {error}", proxy.name, file.display()),
+                    ),
+                }
+                ensure!(
+                    self.bytes < BACKUP_FILES_BYTES_MAX,
+                    "the files of the proxy {} are too large for a backup",
+                    proxy.name
+                );
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ use super::list::List;
 use super::service::Service;
 use super::source::{Source, choose};
 use super::target::{Target, examine};
-use super::{PIPE, marks, report, root_key};
+use super::{PIPE, marks, proxies, report, root_key};
 use crate::failure::{new_path, with_hint};
 use crate::installation::{DirArgs, Installation, quoted};
 use crate::output::{self, complain, counted};
@@ -118,7 +118,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     .print(&backup.path, args.json)
 }
 
-/// Result for the timer and the forwards of the Debian package. The broker can start without them.
+/// Result for the timer, the forwards and the proxies of the Debian package. The broker can start without them.
 #[derive(Default)]
 struct Units {
     lines: Vec<String>,
@@ -132,8 +132,11 @@ impl Units {
             return Self { lines: Vec::new(), warnings: Vec::from_iter(service.left_out()) };
         }
         let mut units = Self::default();
-        for (what, result) in [("nightly backup", service.restore_timer(key)), ("forwards", service.restore_forwards())]
-        {
+        for (what, result) in [
+            ("nightly backup", service.restore_timer(key)),
+            ("forwards", service.restore_forwards()),
+            ("proxies", service.restore_proxies()),
+        ] {
             match result {
                 Ok(line) => units.lines.extend(line),
                 Err(error) => units.warnings.push(format!("the {what} may not run: {error:#}; repeat this restore")),
@@ -298,6 +301,7 @@ impl Outcome<'_> {
             ("config", json!(layout.config_file.display().to_string())),
             ("ended_tokens", json!(ended_tokens)),
             ("unshared_tenants", json!(unshared)),
+            ("proxies", json!(proxies::commands(&installation.dir))),
             ("warnings", json!(warnings)),
         ];
         document.extend(more.map(|(key, value)| (key.to_owned(), value)));
@@ -357,6 +361,9 @@ impl Outcome<'_> {
         lines.push(format!(
             "Make sure that the old machine is off, and that this one has its address. Then run: {start}"
         ));
+        lines.extend(
+            proxies::commands(&installation.dir).iter().map(|command| format!("Start its proxy with: {command}")),
+        );
         if installation.directory().exists() {
             lines.push(format!(
                 "After the start, 'glocal fabric recover{0}' brings the plan up to date, and 'glocal init{0}' makes the \

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use glocal_client::{ConnectOptions, PemSource};
+use glocal_client::ConnectOptions;
 use glocal_core::limits::SECRET_FILE_BYTES_MAX;
 use glocal_core::name::{Label, TenantId};
-use glocal_core::text::hex;
 use glocal_enroll::Chain;
 use glocal_enroll::device::{KeyKind, Request};
 use glocal_enroll::est::RequestError;
+use glocal_enroll::folder::{MARK, device_options, mark_of};
 use glocal_fabric::words::some;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 
@@ -21,8 +21,6 @@ use crate::output::complain;
 
 /// File with the request of a device that makes its own key.
 const REQUEST: &str = "agent.csr";
-/// File with the id of a key that was no administrator's when the controller was last asked. With it, `glocal proxy` need not ask.
-const MARK: &str = ".device";
 
 pub(super) struct Folder {
     path: PathBuf,
@@ -39,32 +37,9 @@ pub(super) struct Folder {
     forms: Forms,
 }
 
-/// Returns the options with which the device in a folder connects.
-pub(crate) fn device_options(folder: &Path) -> ConnectOptions {
-    let file = |name| PemSource::File(folder.join(name));
-    ConnectOptions::new(Vec::new(), file(ROOT)).identity(file(CERTIFICATE), file(KEY))
-}
-
 /// Brings the files in DER and PKCS #12 that a folder has up to date.
 pub(crate) fn update_forms(folder: &Path) -> anyhow::Result<()> {
     Forms::default().and_those_in(folder).write(folder, &device_options(folder))
-}
-
-fn mark_of(chain: &Chain) -> String {
-    chain.key().map(|key| hex(&key.0)).unwrap_or_default() + "\n"
-}
-
-/// Returns true if the certificate in a folder is known to be no administrator's.
-pub(crate) fn is_marked_as_device(folder: &Path, chain: &Chain) -> bool {
-    std::fs::read_to_string(folder.join(MARK)).is_ok_and(|mark| mark == mark_of(chain))
-}
-
-/// Notes that a certificate is no administrator's. `None` removes the note.
-pub(crate) fn mark_as_device(folder: &Path, chain: Option<&Chain>) -> std::io::Result<()> {
-    match chain {
-        Some(chain) => glocal_files::replace(&folder.join(MARK), mark_of(chain).as_bytes(), PUBLIC),
-        None => glocal_files::remove(&folder.join(MARK)),
-    }
 }
 
 pub(super) fn read_request(file: &Path) -> anyhow::Result<Request> {

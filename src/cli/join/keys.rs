@@ -13,6 +13,7 @@ use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_enroll::Chain;
 use glocal_enroll::api::Brokers;
+pub(crate) use glocal_enroll::folder::{CERTIFICATE, KEY, ROOT};
 use glocal_fabric::key_files::read_certificates;
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use serde::{Deserialize, Serialize};
@@ -22,10 +23,6 @@ use crate::context_store::{Saved, Store};
 use crate::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
 use crate::output::note;
 use crate::{WithHint as _, owner, usage};
-
-pub(crate) const KEY: &str = "agent.key";
-pub(crate) const CERTIFICATE: &str = "agent.pem";
-pub(crate) const ROOT: &str = "root.pem";
 const ORIGIN: &str = "origin.json";
 /// Folder for the files of clients that have joined again.
 const REPLACED: &str = ".replaced";

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use glocal_proxy::passwords::{self, is_login, name_in, new_line};
 use serde_json::json;
 
-use super::passwords::{self, Hash, is_name, name_in};
 use crate::enrol::read_names;
 use crate::failure::{new_path, with_hint};
 use crate::input::new_password;
 use crate::output::{Out, complain, counted, note, print};
-use crate::spreadsheet::cell;
+use crate::spreadsheet::quoted_cell;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -65,9 +65,8 @@ pub(super) struct Logins {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    let rule =
-        "a login is named as its folder, such as press-7: without '/' and ':', and not with '.' or '#' at its start";
-    if is_name(text) { Ok(text.to_owned()) } else { Err(rule.to_owned()) }
+    let rule = "a login has a name such as press-7: without ':', and not with '#' at its start";
+    if is_login(text) { Ok(text.to_owned()) } else { Err(rule.to_owned()) }
 }
 
 pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
@@ -104,11 +103,12 @@ fn add(logins: &Logins, text: &str, new: &BTreeSet<String>, kept: &BTreeSet<Stri
     let mut out = Out::new();
     for name in new {
         let password = new_password()?;
-        text += &Hash::new(&password)?.line(name);
+        text += &new_line(name, &password)?;
         if logins.json {
             out.json(&json!({ "name": name, "password": password }))?;
         } else {
-            out.line(&format!("{},{password}", cell(name)))?;
+            // Devices get the name from this line, so it has no mark for spreadsheets.
+            out.line(&format!("{},{password}", quoted_cell(name)))?;
         }
     }
     // A password that nobody has seen must not replace one that works.

@@ -1,39 +1,26 @@
 //! `glocal proxy --mqtt`: MQTT ports for devices that have a password in place of a certificate.
-//!
-//! The proxy checks the password, removes it from `CONNECT`, and connects to a broker with the certificate of that login. From then on, it
-//! only relays bytes, and both connections end together. It never redials, pings or sends `DISCONNECT`. So wills, takeover, keep-alive and
-//! stored sessions are those of the broker.
-
-mod devices;
-mod gate;
-mod logins;
-mod relay;
-mod report;
-mod server_certificate;
-mod watch;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use anyhow::Context as _;
 use glocal_client::{Address, Scheme};
-use glocal_node::net::sockets;
-use glocal_node::os::descriptors;
+use glocal_core::listener::Listener;
+use glocal_node::config::Config;
+use glocal_node::os::proxies::SERVICE_PROXY_DIRECTORY;
+use glocal_proxy::ProxyError;
+use glocal_proxy::mqtt::{Port, Proxy, Settings, parse_origin};
 use serde_json::json;
-use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
-use self::devices::Devices;
-use self::gate::{Gate, Port};
-use self::logins::Logins;
-use self::relay::Relay;
-use self::report::Report;
-use self::server_certificate::ServerCertificate;
-use super::listening::{address, tell_ready};
+use super::{address, reload_until_interrupted, tell_ready};
+use crate::failure::{new_path, with_hint};
+use crate::installation::{DirArgs, quoted};
 use crate::output::{complain, print};
-use crate::runtime::{block_on, interrupted};
-use crate::{WithHint as _, usage};
+use crate::owner::other_owner;
+use crate::runtime::block_on;
+use crate::usage;
 
 /// Flags for MQTT.
 #[derive(Debug, clap::Args)]
@@ -72,12 +59,15 @@ pub(super) struct Args {
     /// Allows a port without TLS beyond loopback. The network can then read and change passwords and messages.
     #[arg(long, requires = "ports")]
     plain: bool,
-    /// Origin of the web pages that may open a WebSocket, such as `https://panel.example`; repeat for more.
-    #[arg(long, value_name = "ORIGIN", value_delimiter = ',', value_parser = origin, requires = "ports")]
+    /// Origin of the web pages that may open a WebSocket, such as `https://panel.example`, `null`, or `*` for all; repeat for more.
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',', value_parser = parse_origin, requires = "ports")]
     origin: Vec<String>,
     /// Address for /metrics, or only a port on 127.0.0.1.
     #[arg(long, value_name = "ADDRESS", value_parser = address, requires = "ports")]
     metrics: Option<SocketAddr>,
+    /// Directory of the broker on this machine, whose status and backup include the proxy; by default that of 'glocal start'.
+    #[arg(long, value_name = "DIR", value_parser = new_path, requires = "ports")]
+    dir: Option<PathBuf>,
 }
 
 fn broker(text: &str) -> Result<Address, String> {
@@ -85,18 +75,6 @@ fn broker(text: &str) -> Result<Address, String> {
     let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let address = text.parse::<Address>().ok().filter(|address| has_port && address.scheme() == Scheme::Tls);
     address.ok_or_else(|| "the host and the mqtt_port of a broker are needed, such as plant.example:8883".to_owned())
-}
-
-/// Returns an origin as browsers send it.
-fn origin(text: &str) -> Result<String, String> {
-    let text = text.trim_end_matches('/').to_ascii_lowercase();
-    let Some((scheme, host)) =
-        text.split_once("://").filter(|(_, host)| !host.is_empty() && !host.contains(['/', '*']))
-    else {
-        return Err("an origin has a scheme and one host, and no path, such as https://panel.example".to_owned());
-    };
-    let usual_port = if scheme == "https" { ":443" } else { ":80" };
-    Ok(format!("{scheme}://{}", host.strip_suffix(usual_port).unwrap_or(host)))
 }
 
 impl Args {
@@ -130,50 +108,101 @@ impl Args {
         }
         Ok(())
     }
+
+    fn settings(&self) -> anyhow::Result<Settings> {
+        let (logins, devices) =
+            self.logins.clone().zip(self.devices.clone()).context("--logins and --devices are needed")?;
+        Ok(Settings {
+            ports: self.ports().collect(),
+            logins,
+            devices,
+            brokers: self.broker.clone(),
+            tls: self.tls_cert.clone().zip(self.tls_key.clone()),
+            origins: self.origin.clone(),
+            metrics: self.metrics,
+        })
+    }
+
+    /// Returns the arguments that name no file.
+    fn options(&self) -> Vec<String> {
+        let flag = |port| match port {
+            Port::Plain => "--mqtt",
+            Port::Tls => "--mqtt-tls",
+            Port::Ws => "--mqtt-ws",
+            Port::Wss => "--mqtt-wss",
+        };
+        let mut options = Vec::from_iter(self.ports().map(|(port, address)| format!("{}={address}", flag(port))));
+        options.extend(self.broker.iter().map(|broker| format!("--broker={}", name_of(broker))));
+        options.extend(self.origin.iter().map(|origin| format!("--origin={origin}")));
+        options.extend(self.metrics.map(|address| format!("--metrics={address}")));
+        options.extend(self.plain.then(|| "--plain".to_owned()));
+        options
+    }
+
+    /// Returns the directory for the proxy's record, or `None` if its broker is not known to be on this machine.
+    fn record_directory(&self, brokers: &[Address]) -> anyhow::Result<Option<PathBuf>> {
+        if self.dir.is_none() && std::env::current_dir().is_ok_and(|here| here == Path::new(SERVICE_PROXY_DIRECTORY)) {
+            return Ok(Some(SERVICE_PROXY_DIRECTORY.into()));
+        }
+        let installation = DirArgs { dir: self.dir.clone() }.installation();
+        if self.dir.is_some() {
+            let dir = installation?.dir;
+            anyhow::ensure!(dir.join("bundle.glocal").exists(), "--dir: no broker has its files in {}", quoted(&dir));
+            // The broker's user must be able to read the record, and could lead root to any file.
+            anyhow::ensure!(other_owner(&dir).is_none(), "--dir: run the proxy as the owner of {}", quoted(&dir));
+            return Ok(Some(dir));
+        }
+        let has_port =
+            |config: Config| brokers.iter().any(|broker| config.ports.get(Listener::Mqtt) == Some(broker.port()));
+        let installation = installation.ok().filter(|installation| other_owner(&installation.dir).is_none());
+        let own =
+            installation.filter(|one| Config::load(&one.config(), &[], []).is_ok_and(|loaded| has_port(loaded.config)));
+        Ok(own.map(|installation| installation.dir))
+    }
 }
 
 /// Serves the ports until a signal.
-pub(super) fn run(args: &Args, ready_file: Option<&std::path::Path>, is_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: &Args, ready_file: Option<&Path>, is_json: bool) -> anyhow::Result<ExitCode> {
     args.check()?;
-    descriptors::raise_limit();
-    let (file, directory) =
-        args.logins.clone().zip(args.devices.clone()).context("--logins and --devices are needed")?;
-    let logins = Arc::new(Logins::load(file)?);
-    let report = Arc::new(Report::default());
-    let devices = Arc::new(Devices::open(directory, Arc::clone(&logins), Arc::clone(&report))?);
-    let files = args.tls_cert.clone().zip(args.tls_key.clone());
-    let certificate = files.map(|(chain, key)| ServerCertificate::load(chain, key).map(Arc::new)).transpose()?;
     block_on(async {
-        let brokers = if args.broker.is_empty() { vec![devices.find_broker().await?] } else { args.broker.clone() };
-        let listeners = args.ports().map(|(port, address)| Ok((port, listen(address)?)));
-        let listeners = listeners.collect::<anyhow::Result<Vec<_>>>()?;
-        let urls =
-            listeners.iter().map(|(port, listener)| Ok(format!("{}://{}", port.scheme(), listener.local_addr()?)));
-        let urls = urls.collect::<anyhow::Result<Vec<_>>>()?;
-        let metrics = args.metrics.map(listen).transpose()?;
-        let metrics_url =
-            metrics.as_ref().map(TcpListener::local_addr).transpose()?.map(|at| format!("http://{at}/metrics"));
-        let names = Vec::from_iter(brokers.iter().map(|broker| format!("{}:{}", broker.host(), broker.port())));
+        let hangups = signal(SignalKind::hangup())?;
+        let proxy = Box::pin(Proxy::start(args.settings()?, complain)).await.map_err(advised)?;
+        match args.record_directory(&proxy.brokers)? {
+            // A full disk must not keep the devices out.
+            Some(directory) => {
+                if let Err(error) = proxy.keep_record(&directory, args.options()).await {
+                    complain(
+                        "warning",
+                        &format!("{:#}; the broker's status and backup lack this proxy", advised(error)),
+                    );
+                }
+            }
+            None => complain("note", "no status and no backup includes this proxy; on its broker's machine, add --dir"),
+        }
 
-        tokio::spawn(Arc::clone(&logins).follow_file());
-        tokio::spawn(Arc::clone(&devices).keep_renewed());
-        certificate.clone().map(|certificate| tokio::spawn(certificate.follow_files()));
-        metrics.map(|listener| tokio::spawn(Arc::clone(&report).serve(listener, Arc::clone(&logins))));
-        let relay = Arc::new(Relay::new(brokers, devices, Arc::clone(&report)));
-        let _gate = Gate { logins, certificate, origins: args.origin.clone(), relay, report }.open(listeners)?;
-
+        let urls = Vec::from_iter(proxy.ports.iter().map(|(port, address)| format!("{}://{address}", port.scheme())));
+        let metrics_url = proxy.metrics.map(|address| format!("http://{address}/metrics"));
+        let names = Vec::from_iter(proxy.brokers.iter().map(name_of));
         print(is_json, &json!({ "urls": urls, "brokers": names, "metrics": metrics_url }), |out| {
             out.lines(urls.iter().map(|url| format!("listening on {url}")))?;
             out.lines(metrics_url.iter().map(|url| format!("metrics at {url}")))?;
             out.line(&format!("relaying to {}", names.join(", ")))
         })?;
         tell_ready(ready_file, &urls)?;
-        interrupted().await;
+        reload_until_interrupted(hangups, || proxy.reload()).await;
+        proxy.stop().await;
         Ok(ExitCode::SUCCESS)
     })
 }
 
-fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let listener = sockets::listen(address).with_context(|| format!("cannot listen on {address}"));
-    listener.hint("choose another port; a broker or a Mosquitto on this machine may have this one")
+fn name_of(broker: &Address) -> String {
+    let (host, port) = (broker.host(), broker.port());
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+fn advised(error: ProxyError) -> anyhow::Error {
+    match error.hint() {
+        Some(hint) => with_hint(error.into(), hint),
+        None => error.into(),
+    }
 }

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{ErrorKind, Headers, OpenError, Origin, Sealer, StoredMessage};
-use glocal_core::name::SiteName;
 use serde_json::{Value, json};
 
 use super::damage;
@@ -224,12 +223,6 @@ impl From<StoredMessage> for Entry {
 }
 
 /// Returns the member of a message's JSON object that has its identity, and the place and time of its first store.
-pub(crate) fn origin_fact(origin: &Origin) -> (&'static str, Value) {
-    let Origin { stream, subject, seq, site, .. } = origin;
-    let site = site.as_deref().unwrap_or(SiteName::HOME);
-    let time = show_time(origin.time());
-    (
-        "origin",
-        json!({ "id": origin.id(), "stream": stream, "subject": subject, "seq": seq, "time": time, "site": site }),
-    )
+pub(super) fn origin_fact(origin: &Origin) -> (&'static str, Value) {
+    ("origin", origin.json())
 }

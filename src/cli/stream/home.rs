@@ -187,10 +187,13 @@ impl Home {
 
     /// Pauses if an error may pass and the command waits for that. Otherwise returns the error.
     pub(super) async fn outlast(&self, about: &str, error: StreamError) -> anyhow::Result<()> {
-        match &self.outage {
-            Some(outage) if outage.outlasts(self, &error).await => Ok(()),
-            _ => Err(self.advised(about, error)),
-        }
+        if self.waits_out(&error).await { Ok(()) } else { Err(self.advised(about, error)) }
+    }
+
+    /// Pauses and returns true if an error may pass, and the command waits for that.
+    pub(crate) async fn waits_out(&self, error: &StreamError) -> bool {
+        let Some(outage) = &self.outage else { return false };
+        outage.outlasts(self, error).await
     }
 
     /// Tells the user of an outage that the library waits for.

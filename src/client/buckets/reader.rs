@@ -102,7 +102,7 @@ struct OpenPull {
 
 /// Result of [`Consumer::advance`].
 enum Advance {
-    Message(StoredMessage),
+    Message(Box<StoredMessage>),
     /// A pull has ended.
     Nothing,
     /// A delivery has not arrived.
@@ -182,7 +182,7 @@ impl Reader {
                     if let Some(known) = &mut self.known {
                         known.note(Point { revision: message.seq, time: message.time });
                     }
-                    return Ok(Step::Message(message));
+                    return Ok(Step::Message(*message));
                 }
                 // A new consumer for the latest revisions repeats those that the caller has.
                 Ok(Advance::Message(_) | Advance::Nothing) => {}
@@ -285,14 +285,15 @@ impl Consumer {
         }
         self.delivery = numbers.delivery;
         self.pending = numbers.pending;
-        Ok(Advance::Message(StoredMessage {
+        Ok(Advance::Message(Box::new(StoredMessage {
             seq: pulled.seq,
             subject: pulled.message.subject().to_owned(),
             time: SystemTime::UNIX_EPOCH + Duration::from_nanos(numbers.stored_ns),
             headers: pulled.message.headers(),
             payload: pulled.message.payload_shared(),
             origin: pulled.origin().ok_or(StreamError::Malformed)?,
-        }))
+            header_block: pulled.message.header_block().to_vec().into(),
+        })))
     }
 
     /// Asks the home for the consumer's position after an empty pull. No later delivery reveals the loss of the last

@@ -184,7 +184,8 @@ impl Streams {
         consumer: &str,
         seq: Option<u64>,
     ) -> Result<ConsumerInfo, StreamError> {
-        ConsumerInfo::read(self.ask("CONSUMER.RESET", &[stream, consumer], json!({ "seq": seq })).await?)
+        let body = json!({ "seq": seq, "glocal_any_policy": true });
+        ConsumerInfo::read(self.ask("CONSUMER.RESET", &[stream, consumer], body).await?)
     }
 
     /// Stops the deliveries of a consumer until a time. `None` ends a pause.

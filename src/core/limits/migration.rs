@@ -4,6 +4,8 @@
 pub const MIGRATION_BATCH_BYTES: usize = 256 * 1024;
 /// Maximum number of messages, and of ranges to delete, in one such request. It bounds the memory of the decoded request.
 pub const MIGRATION_BATCH_ITEMS_MAX: usize = 1024;
+/// Maximum number of a consumer's open messages in one request. Each has a step, and each step reads the request.
+pub const MIGRATION_UNFINISHED_MAX: usize = 64;
 /// Maximum number of such requests without an answer: enough to fill the time of a commit.
 pub const MIGRATION_BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Longest text that identifies the stream on the other server, in bytes: it is a time.
@@ -45,3 +47,11 @@ pub const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
 pub const MIGRATION_ENVELOPE_BYTES: u64 = 1024;
 /// Longest line of a readable export, in bytes: the largest message, with six signs of JSON for each of its bytes.
 pub const EXPORT_LINE_BYTES_MAX: u64 = 50 * 1024 * 1024;
+/// Maximum estimated memory of such a line after parsing, in bytes: the largest message in base64, and its headers.
+pub const EXPORT_LINE_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Largest other file of JSON in a readable export, in bytes: a stream with 20,000 consumers.
+pub const EXPORT_JSON_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Maximum estimated memory of such a file after parsing, in bytes.
+pub const EXPORT_JSON_MEMORY_BYTES_MAX: usize = 96 * 1024 * 1024;
+/// Largest settings of one stream or consumer in such a file, in bytes. No store takes larger ones.
+pub const EXPORT_CONFIG_BYTES_MAX: usize = 256 * 1024;

@@ -21,3 +21,9 @@ pub const PROXY_LOGINS_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const PROXY_HASH_ITERATIONS_MAX: u32 = 250_000;
 /// Maximum number of open requests for its metrics.
 pub const PROXY_METRICS_REQUESTS_MAX: usize = 16;
+/// Maximum number of proxies whose records a broker reads.
+pub const PROXY_RECORDS_MAX: usize = 32;
+/// Largest record of a proxy, in bytes.
+pub const PROXY_RECORD_BYTES_MAX: u64 = 64 * 1024;
+/// Maximum number of a proxy's problems in a broker's status, and of characters in each.
+pub const PROXY_PROBLEMS_MAX: (usize, usize) = (8, 400);

@@ -1,24 +1,69 @@
 //! Check of a certificate request's signature, which proves that its sender has the key.
 
-use glocal_pki::controller::{OBJECT_IDENTIFIER, der};
-use x509_parser::certification_request::X509CertificationRequest;
+use glocal_pki::controller::{OBJECT_IDENTIFIER, SEQUENCE, der};
+use x509_parser::der_parser::asn1_rs::{Any, BitString};
 use x509_parser::error::X509Error;
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_PKCS1_RSASSAPSS, OID_SIG_ED25519,
 };
+use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey;
-use x509_parser::x509::SubjectPublicKeyInfo;
+use x509_parser::verify::verify_signature;
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
-use super::{RSA_BITS, RequestError};
+use super::{RSA_BITS, RequestError, parts};
 
-/// Checks the kind of the key first, so that "the signature is wrong" is said only if it is.
-pub(super) fn check(request: &X509CertificationRequest<'_>) -> Result<(), RequestError> {
-    check_key(&request.certification_request_info.subject_pki)?;
-    match request.verify_signature() {
-        Ok(()) => Ok(()),
-        Err(X509Error::SignatureUnsupportedAlgorithm) => check_as_tls_does(request),
-        Err(_) if request.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS => Err(RequestError::PssSignature),
-        Err(_) => Err(RequestError::Signature),
+/// The parts of a request that its proof needs. Devices write names and attributes in many forms, or leave them out, so they are not parsed.
+pub(super) struct Signed<'d> {
+    /// The whole request.
+    pub(super) der: &'d [u8],
+    /// The part that is signed.
+    info: &'d [u8],
+    pub(super) key: SubjectPublicKeyInfo<'d>,
+    algorithm: AlgorithmIdentifier<'d>,
+    signature: BitString<'d>,
+}
+
+impl<'d> Signed<'d> {
+    /// Parses a request. The rest of a device's buffer, or the end of a line, may follow it.
+    pub(super) fn parse(bytes: &'d [u8]) -> Option<Self> {
+        let (rest, _) = Any::from_der(bytes).ok().filter(|_| bytes.first() == Some(&SEQUENCE))?;
+        let der =
+            bytes.strip_suffix(rest).filter(|_| rest.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()))?;
+        let [info, algorithm, signature] = parts(der)?[..] else { return None };
+        let ([_version, _subject, key] | [_version, _subject, key, _]) = parts(info)?[..] else { return None };
+        Some(Self {
+            der,
+            info,
+            key: SubjectPublicKeyInfo::from_der(key).ok()?.1,
+            algorithm: AlgorithmIdentifier::from_der(algorithm).ok()?.1,
+            signature: BitString::from_der(signature).ok()?.1,
+        })
+    }
+
+    /// Checks the kind of the key first, so that "the signature is wrong" is said only if it is.
+    pub(super) fn check(&self) -> Result<(), RequestError> {
+        check_key(&self.key)?;
+        match verify_signature(&self.key, &self.algorithm, &self.signature, self.info) {
+            Ok(()) => Ok(()),
+            Err(X509Error::SignatureUnsupportedAlgorithm) => self.check_as_tls_does(),
+            Err(_) if self.algorithm.algorithm == OID_PKCS1_RSASSAPSS => Err(RequestError::PssSignature),
+            Err(_) => Err(RequestError::Signature),
+        }
+    }
+
+    /// The library of TLS knows further pairs of a curve and a hash, such as P-256 with SHA-512.
+    fn check_as_tls_does(&self) -> Result<(), RequestError> {
+        let named = der(OBJECT_IDENTIFIER, self.algorithm.algorithm.as_bytes());
+        let all = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
+        let mut result = Err(RequestError::Algorithm);
+        for algorithm in all.iter().filter(|algorithm| *algorithm.signature_alg_id() == *named) {
+            if algorithm.verify_signature(&self.key.subject_public_key.data, self.info, &self.signature.data).is_ok() {
+                return Ok(());
+            }
+            result = Err(RequestError::Signature);
+        }
+        result
     }
 }
 
@@ -33,20 +78,4 @@ fn check_key(key: &SubjectPublicKeyInfo<'_>) -> Result<(), RequestError> {
         return Ok(());
     }
     Err(RequestError::KeyKind)
-}
-
-/// The library of TLS knows further pairs of a curve and a hash, such as P-256 with SHA-512.
-fn check_as_tls_does(request: &X509CertificationRequest<'_>) -> Result<(), RequestError> {
-    let info = &request.certification_request_info;
-    let named = der(OBJECT_IDENTIFIER, request.signature_algorithm.algorithm.as_bytes());
-    let all = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
-    let mut result = Err(RequestError::Algorithm);
-    for algorithm in all.iter().filter(|algorithm| *algorithm.signature_alg_id() == *named) {
-        let key = &info.subject_pki.subject_public_key.data;
-        if algorithm.verify_signature(key, info.raw, &request.signature_value.data).is_ok() {
-            return Ok(());
-        }
-        result = Err(RequestError::Signature);
-    }
-    result
 }

@@ -123,13 +123,9 @@ pub(crate) fn mqtt_server_config(
 /// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server's may be from any CA, also with RSA.
 ///
 /// # Errors
-/// An error if the key is unusable, or not that of the first certificate.
-pub fn proxy_server_config(
-    chain: Vec<rustls_pki_types::CertificateDer<'static>>,
-    key: rustls_pki_types::PrivateKeyDer<'static>,
-) -> Result<Arc<rustls::ServerConfig>, rustls::Error> {
+/// An error if the provider lacks a version of TLS.
+pub fn proxy_server_config(certified: rustls::sign::CertifiedKey) -> Result<Arc<rustls::ServerConfig>, rustls::Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let certified = rustls::sign::CertifiedKey::from_der(chain, key, &provider)?;
     let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12])?;
     let mut config =
         builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));

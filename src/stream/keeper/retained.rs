@@ -65,8 +65,18 @@ impl Keeper {
         self.retain_for_broker(&message, Provenance::decode(rest), request)
     }
 
+    /// Returns the stream, and creates it if it is missing.
+    pub(super) fn ensure_retained_stream(&mut self) -> Result<StreamId, ApiError> {
+        if let Ok(stream) = self.catalog.stream_id(RETAINED_STREAM) {
+            return Ok(stream);
+        }
+        let stream = self.create_retained_stream()?;
+        self.follow_retained(self.writers.sessions.is_some());
+        Ok(stream)
+    }
+
     /// Creates the stream, in one step.
-    pub(super) fn create_retained_stream(&mut self) -> Result<StreamId, ApiError> {
+    fn create_retained_stream(&mut self) -> Result<StreamId, ApiError> {
         let (config, filters) = retained_config()?;
         if self.catalog.stream_count() >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams());

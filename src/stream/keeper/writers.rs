@@ -95,7 +95,7 @@ impl Keeper {
         subject.starts_with(RETAINED_PREFIX) && self.is_retained_stream(stream)
     }
 
-    fn is_retained_stream(&self, stream: StreamId) -> bool {
+    pub(super) fn is_retained_stream(&self, stream: StreamId) -> bool {
         self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.name == RETAINED_STREAM)
     }
 

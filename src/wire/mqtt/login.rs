@@ -1,10 +1,12 @@
 //! Takes user name and password out of a `CONNECT`, for a proxy that checks them in place of the broker.
 
+use super::packet::PROXY_USER;
 use super::reader::{Reader, put_length};
 use super::{Limits, MqttError, Next, Packet, Version, decode, next_packet};
 
 /// Flags of user name and password.
 const LOGIN_FLAGS: u8 = 0xc0;
+const USER_FLAG: u8 = 0x80;
 
 /// A client's `CONNECT`, in two parts. It has no `Debug`, because of the password.
 pub struct Login<'b> {
@@ -14,7 +16,7 @@ pub struct Login<'b> {
     pub user: Option<&'b str>,
     /// Password.
     pub password: Option<&'b [u8]>,
-    /// The packet without these two, and the bytes that the client has sent behind it.
+    /// The packet with the proxy's user name in place of these two, and the bytes that the client has sent behind it.
     pub for_broker: Vec<u8>,
 }
 
@@ -39,12 +41,12 @@ pub fn split_login(buffer: &[u8]) -> Result<Option<Login<'_>>, MqttError> {
     decode::protocol(&mut after_protocol)?;
     let protocol = body.take(body_bytes - after_protocol.0.len())?;
     let flags = body.u8()?;
-    let user = if flags & 0x80 != 0 && !reader.0.is_empty() { Some(reader.text()?) } else { None };
+    let user = if flags & USER_FLAG != 0 && !reader.0.is_empty() { Some(reader.text()?) } else { None };
     let password = if reader.0.is_empty() { None } else { Some(reader.binary()?) };
 
     let mut for_broker = vec![first];
-    put_length(&mut for_broker, body_bytes);
-    for part in [protocol, &[flags & !LOGIN_FLAGS], body.0, behind] {
+    put_length(&mut for_broker, body_bytes + PROXY_USER.len());
+    for part in [protocol, &[flags & !LOGIN_FLAGS | USER_FLAG], body.0, PROXY_USER, behind] {
         for_broker.extend_from_slice(part);
     }
     Ok(Some(Login { version: connect.version, user, password, for_broker }))
@@ -75,7 +77,10 @@ mod tests {
             let sent = [connect(protocol, 0xc6, &[rest, &login].concat()), b"\xc0\0".to_vec()].concat();
             let split = split_login(&sent).unwrap().unwrap();
             assert_eq!((split.user, split.password), (Some("bob"), Some([7; 200].as_slice())));
-            assert_eq!(split.for_broker, [connect(protocol, 0x06, rest), b"\xc0\0".to_vec()].concat());
+            assert_eq!(
+                split.for_broker,
+                [connect(protocol, 0x86, &[rest, PROXY_USER].concat()), b"\xc0\0".to_vec()].concat()
+            );
             assert!((0..sent.len() - 2).all(|bytes| split_login(&sent[..bytes]).unwrap().is_none()));
         }
     }

@@ -113,7 +113,7 @@ pub enum Packet<'b> {
     },
 }
 
-/// `CONNECT`. User name and password are checked for their form, and have no effect.
+/// `CONNECT`. User name and password are checked for their form, and give no right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connect<'b> {
     /// Version.
@@ -134,6 +134,17 @@ pub struct Connect<'b> {
     pub will: Option<Publish<'b>>,
     /// End of the packet, with user name and password.
     pub(super) login: Secret<'b>,
+}
+
+/// User name, with its length, that a proxy sends in place of a device's login.
+pub(super) const PROXY_USER: &[u8] = b"\0\x0d$glocal-proxy";
+
+impl Connect<'_> {
+    /// Returns true if the client says that it is a proxy, behind which a device has only shown a password.
+    #[must_use]
+    pub fn is_proxied(&self) -> bool {
+        self.login.0 == PROXY_USER
+    }
 }
 
 /// Bytes that no log shows.

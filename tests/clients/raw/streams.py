@@ -535,6 +535,9 @@ def pause_and_reset(d):
         d.pull(f"pull {step}")
     d.consumer(c="D", deliver_policy="by_start_sequence", opt_start_seq=3)
     d.api("before the start", "CONSUMER.RESET.§.D", {"seq": 1}, only=())
+    for name, policy in (("E", "last"), ("F", "new")):
+        d.consumer(c=name, deliver_policy=policy)
+        d.api(f"with the policy {policy}", f"CONSUMER.RESET.§.{name}", {"seq": 1}, only=())
 
 
 @scenario

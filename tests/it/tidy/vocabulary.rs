@@ -10,7 +10,8 @@ use super::{files, report, text};
 const GENERATOR: &str = "tests/interference/";
 
 /// Words of these forms that no client can send, each with the reason.
-const NOT_FOR_CLIENTS: [(&str, &str); 10] = [
+const NOT_FOR_CLIENTS: [(&str, &str); 11] = [
+    ("FC.OWN", "the mark of a rule by purpose"),
     ("FC.NOBODY", "the filter of the rule that closes a tenant"),
     ("CREATED", "an advisory"),
     ("DELETED", "an advisory"),

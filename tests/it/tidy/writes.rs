@@ -13,8 +13,9 @@ const ALLOWED: &[(&str, &str)] = &[
     ("src/enroll/file.rs", "overwrites a certificate that is mounted by itself, and so cannot be replaced"),
     ("src/cli/demo/", "a demo need not survive a crash"),
     ("src/cli/join/broker.rs", "makes an empty file as a lock"),
-    ("src/cli/proxy/listening.rs", "gives its URL to a script, perhaps through a pipe"),
-    ("src/cli/archive/read_stream.rs", "appends to a file, so that an interrupted export can go on"),
+    ("src/cli/proxy.rs", "gives its URL to a script, perhaps through a pipe"),
+    ("src/archive/folder.rs", "writes below the descriptor of a directory, so that no link leads outside"),
+    ("src/archive/export/", "appends to files, so that an interrupted export can go on"),
     ("src/cli/message.rs", "signals readiness to a script, perhaps through a pipe"),
 ];
 

@@ -208,6 +208,7 @@ mod tests {
             headers: Headers::new(),
             payload: description.to_owned().into(),
             origin: crate::Origin::new("OBJ_b", "$O.b.M.YS9i", 1, 0, None),
+            header_block: bytes::Bytes::new(),
         };
         ObjectInfo::read("b", &message)
     }

@@ -18,7 +18,7 @@ use super::end::{MqttEnd, code_of};
 use super::message::{Untranslated, Will};
 use super::state::{Greeting, Phase, Registration, State, Takeover};
 use super::terms::Terms;
-use crate::session::client::{Client, Effects};
+use crate::session::client::{Client, Effects, Identity};
 use crate::shared::devices::{Claim, SessionKey};
 
 impl MqttSession {
@@ -49,6 +49,9 @@ impl MqttSession {
         self.terms = Terms::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         check(connect)?;
+        if connect.is_proxied() {
+            check_proxied(&self.identity)?;
+        }
         if self.is_astray(&tenant) {
             let text =
                 "no edge leads from this broker to the tenant's streams: connect to a broker of the device's region";
@@ -174,6 +177,15 @@ impl MqttSession {
         }
         properties
     }
+}
+
+/// Refuses an administrator behind a proxy. A password must not give its rights, also if the name has got them after its enrolment.
+pub(super) fn check_proxied(identity: &Identity) -> Result<(), MqttEnd> {
+    if identity.tenant().is_some_and(|tenant| tenant.section().is_administrator(&identity.principal)) {
+        let text = "an administrator cannot log in with a password: enrol the device under another name";
+        return Err(MqttEnd::refused(Code::NotAuthorized, text));
+    }
+    Ok(())
 }
 
 fn check(connect: &Connect<'_>) -> Result<(), MqttEnd> {

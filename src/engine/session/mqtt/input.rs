@@ -4,6 +4,7 @@ use glocal_core::limits::{MQTT_RECEIVE_MAX, WORK_OPERATION, WORK_PING};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Limits, MqttError, Next, Packet, Step, encode, next_packet};
 
+use super::connect::check_proxied;
 use super::end::MqttEnd;
 use super::outbox::Reply;
 use super::state::State;
@@ -20,6 +21,9 @@ impl State {
         self.settle(now, effects)?;
         if !self.greet(now, effects) || !self.answer_deferred(now, effects) {
             return Ok(0);
+        }
+        if self.terms.is_proxied {
+            check_proxied(&self.identity)?;
         }
         let used = self.take_packets(buffer, now, effects);
         self.charge_memory();

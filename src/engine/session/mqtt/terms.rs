@@ -9,6 +9,8 @@ pub(super) struct Terms {
     pub(super) version: Version,
     pub(super) is_v31: bool,
     pub(super) is_bridge: bool,
+    /// True behind `glocal proxy`.
+    pub(super) is_proxied: bool,
     /// Keep Alive in seconds; 0 for none.
     pub(super) keep_alive: u16,
     /// Time for which the session outlives the connection, within the broker's limit.
@@ -29,6 +31,7 @@ impl Terms {
             version,
             is_v31: false,
             is_bridge: false,
+            is_proxied: false,
             keep_alive: 0,
             expiry_seconds: 0,
             expiry_seconds_max: 0,
@@ -50,6 +53,7 @@ impl Terms {
             version: connect.version,
             is_v31: connect.is_v31,
             is_bridge: connect.is_bridge,
+            is_proxied: connect.is_proxied(),
             keep_alive: connect.keep_alive,
             expiry_seconds: expiry_seconds.min(expiry_seconds_max),
             expiry_seconds_max,

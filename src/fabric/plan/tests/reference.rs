@@ -100,7 +100,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "The only brokers that [see its payloads](SEALING.md#edge-to-edge) and take its clients, at most 64. They must include \
           the brokers of its `home`."],
         ["compress", "boolean", "true, unless it has `sealed_at`",
-         "If true, its stores [compress](SITES.md#compression) the copies and the queues of MQTT that they send each other, and [metered edges](METERED.md#bytes) shorten its messages."],
+         "If true, its stores [compress](SITES.md#compression) the copies and the queues of MQTT that they send each other, and [calm and metered edges](METERED.md#bytes) shorten its messages."],
         ["confine_sites", "boolean", "`false`",
          "If true, each site has [only the rights of its own clients](SITES.md#confine-the-sites), whatever the tenant's file says."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],

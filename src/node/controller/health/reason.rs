@@ -141,6 +141,12 @@ catalogue! {
     FarTopics in Clients;
     /// A device loses its connection again and again.
     DeviceFailing in Clients;
+    /// A proxy for devices with passwords does not run.
+    ProxyStopped in Clients;
+    /// Such a proxy keeps all devices of a port out.
+    ProxyFailing in Clients;
+    /// Such a proxy refuses some logins, or soon will.
+    ProxyFlawed in Clients;
     /// Messages were dropped.
     Dropped in Messages;
     /// Operations or handshakes were refused.

@@ -95,6 +95,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         }
     }
 
+    /// Works as [`Self::new`] for a protocol that allows only binary messages, as MQTT does (MQTT-6.0.0-1).
+    pub fn binary(stream: S) -> Self {
+        let mut frames = Self::new(stream);
+        frames.messages.refuses_text = true;
+        frames
+    }
+
     /// Stops reading, and keeps the reason for the close frame.
     fn fail(&mut self, violation: Violation) -> io::Error {
         self.is_closed = true;
@@ -427,6 +434,13 @@ mod tests {
         for status in [1000_u16, 1001, 1011, 3000, 4999] {
             assert_eq!(close_status(&close(&status.to_be_bytes())).await, status);
         }
+    }
+
+    #[tokio::test]
+    async fn a_binary_protocol_gets_no_byte_of_a_text() {
+        let (server, mut client) = duplex(1024);
+        client.write_all(&frame(true, OpCode::Data(Data::Text), b"0\x03\0\x01t")).await.unwrap();
+        assert!(Frames::binary(server).read(&mut [0; 8]).await.is_err());
     }
 
     #[tokio::test]

@@ -12,6 +12,8 @@ pub(super) enum Violation {
     Protocol(&'static str),
     #[error("WebSocket: text that is not UTF-8; send binary messages")]
     Text,
+    #[error("WebSocket: a text message; send binary ones")]
+    NotBinary,
 }
 
 impl Violation {
@@ -19,6 +21,7 @@ impl Violation {
     pub(super) fn close_payload(self) -> Vec<u8> {
         let status: u16 = match self {
             Self::Protocol(_) => 1002,
+            Self::NotBinary => 1003,
             Self::Text => 1007,
         };
         [&status.to_be_bytes(), self.to_string().as_bytes()].concat()
@@ -28,6 +31,7 @@ impl Violation {
 /// State of the message that is being received.
 #[derive(Debug, Default)]
 pub(super) struct Messages {
+    pub(super) refuses_text: bool,
     /// True if the last data frame was not the final one of its message.
     is_fragmented: bool,
     is_text: bool,
@@ -49,6 +53,7 @@ impl Messages {
         match first & 0x0f {
             0 if !self.is_fragmented => return refuse("a continuation frame without a start"),
             1 | 2 if self.is_fragmented => return refuse("a new message inside a fragmented one"),
+            1 if self.refuses_text => return Err(Violation::NotBinary),
             0 => self.is_fragmented = !is_final,
             opcode @ (1 | 2) => {
                 self.is_fragmented = !is_final;

@@ -28,6 +28,8 @@ pub struct Caller<'r> {
     pub origins: &'r [&'r [u8]],
     /// Value of `Host`.
     pub host: &'r [u8],
+    /// Values of `X-Forwarded-Host`, which a reverse proxy sets. A page cannot.
+    pub forwarded_hosts: &'r [&'r [u8]],
 }
 
 /// Reason for refusing a request.
@@ -156,7 +158,7 @@ fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) ->
         [key] if is_key(key) => derive_accept_key(key),
         _ => return Err(Refusal::Key),
     };
-    if !admits(Caller { origins: &values("origin"), host }) {
+    if !admits(Caller { origins: &values("origin"), host, forwarded_hosts: &values("x-forwarded-host") }) {
         return Err(Refusal::Origin);
     }
     if length < bytes.len() {

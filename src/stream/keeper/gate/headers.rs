@@ -7,8 +7,9 @@
 use bytes::Bytes;
 use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
 use glocal_core::origin::{ORIGIN_HEADER, Stamp};
+use glocal_core::sender;
 
-use crate::keeper::publishing::directives::{Header, STALLED};
+use crate::keeper::publishing::directives::{Directives, Header, STALLED};
 use crate::keeper::publishing::headers::{without, without_sender, without_status};
 use crate::keeper::requests::answers::rewrite;
 
@@ -31,6 +32,17 @@ pub(super) fn of_client(block: &Bytes) -> Bytes {
 /// A migration keeps the headers that a mirror keeps, but no claim of a sender.
 pub(super) fn of_migrated(block: &Bytes) -> Bytes {
     without_sender(without_status(&without(&of_mirrored(block), &[Header::DeadSender.name()])))
+}
+
+/// An import also keeps a sender of its own tenant. Its administrator could as well give a certificate that name.
+pub(super) fn of_imported(block: &Bytes, tenant: &str) -> Bytes {
+    let is_own = |sender: &str| sender.split_once('/').is_some_and(|(of, _)| of == tenant);
+    let is_letter_of_own = Directives::parse(block).text(Header::DeadSender).is_none_or(is_own);
+    if is_letter_of_own && sender::claims_only(block, is_own) {
+        without_status(&of_mirrored(block))
+    } else {
+        of_migrated(block)
+    }
 }
 
 /// Removes the header that would make readers publish, and an origin that a store of release 0.8.0 has taken from a client.

@@ -100,7 +100,7 @@ impl Keeper {
     ) -> Result<Option<Admission>, Stop> {
         let row = &self.catalog.stream(from)?.row;
         // Another server has let any client write these headers.
-        let is_migrated = row.migration.as_ref().and_then(|moved| moved.opened_at).is_some_and(|last| seq <= last);
+        let is_migrated = seq <= row.foreign_seq();
         let facts = Directives::parse(&letter.headers);
         if is_migrated || facts.has_line(Header::DeadRedrive) {
             return Ok(None);

@@ -269,6 +269,7 @@ impl Keeper {
 
     /// Admits a message of another server. `target` is that of its schedule.
     pub(in crate::keeper) fn admit_migrated(
+        &self,
         stream: StreamId,
         message: Stored,
         target: Option<&str>,
@@ -280,8 +281,22 @@ impl Keeper {
         }
         check_write(administrator, &message.subject)?;
         target.map_or(Ok(()), |target| check_write(administrator, target))?;
-        let message = Stored { headers: headers::of_migrated(&message.headers), ..message };
-        Ok(Admission::new(stream, message, Payment::ByOperation))
+        let is_import = self.catalog.stream(stream)?.row.migration.as_ref().is_some_and(|moved| moved.import.is_some());
+        let importer = administrator.sender().filter(|_| is_import);
+        let headers = match importer.as_deref().and_then(|name| name.split_once('/')) {
+            Some((tenant, _)) => headers::of_imported(&message.headers, tenant),
+            None => headers::of_migrated(&message.headers),
+        };
+        Ok(Admission::new(stream, Stored { headers, ..message }, Payment::ByOperation))
+    }
+
+    /// Checks a retained value of an export.
+    pub(in crate::keeper) fn check_imported_value(value: &Stored, administrator: &dyn Rights) -> Result<(), ApiError> {
+        if !value.subject.starts_with(RETAINED_PREFIX) {
+            return Err(ApiError::new(ErrorKind::BadRequest, "its subject is not that of a retained value"));
+        }
+        check_lines(&value.headers)?;
+        check_write(administrator, &value.subject)
     }
 
     /// Returns the subject that `subject_transform` gives a message, or `None` if the subject stays.

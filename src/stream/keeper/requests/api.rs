@@ -27,6 +27,8 @@ pub(in crate::keeper) struct Query {
     pub(in crate::keeper) glocal_resumed: bool,
     /// Asks for the reason why the stream refuses publishes, if it does.
     pub(in crate::keeper) glocal_refusal: bool,
+    /// Asks for the last sequence that has come from another server.
+    pub(in crate::keeper) glocal_foreign_seq: bool,
 }
 
 /// Answer to `nats stream backup` and `restore`.

@@ -46,6 +46,10 @@ struct Options {
     pause_until: Option<String>,
     seq: u64,
     group: String,
+    /// Asks for the place of the consumer, with its open messages from this sequence on.
+    glocal_place_from: Option<u64>,
+    /// Lets a seek ignore the deliver policy.
+    glocal_any_policy: bool,
 }
 
 /// Consumer that a request asks for.
@@ -81,7 +85,11 @@ impl Keeper {
             done!(self.await_chosen(id)?);
             // The search for the first unacknowledged message passes the dead ones.
             self.cache.visit(self.catalog.consumer(id)?.phases.dead.len() / 8);
-            return Ok(Progress::Done(self.consumer_info(id)?));
+            if options.glocal_place_from.is_some() {
+                self.check_reader(id, operation)?;
+            }
+            let place = options.glocal_place_from.map(|seq| self.place_of(id, seq)).transpose()?;
+            return Ok(Progress::Done(merged(self.consumer_info(id)?, json!({ "glocal_place": place }))));
         }
 
         self.check_reader(id, operation)?;
@@ -94,7 +102,12 @@ impl Keeper {
                 json!({ "success": true })
             }
             "PAUSE" => self.pause(id, options.pause_until)?,
-            "RESET" => done!(self.seek(id, options.seq)?),
+            "RESET" => {
+                if !options.glocal_any_policy {
+                    done!(self.check_reset(id, options.seq)?);
+                }
+                done!(self.seek(id, options.seq)?)
+            }
             "UNPIN" => self.unpin_on_request(id, &options.group)?,
             "DEAD" => self.list_dead(id, options.offset)?,
             "REDRIVE" => done!(self.redrive_dead(id)?),
@@ -526,6 +539,24 @@ impl Keeper {
         let answer = json!({ "paused": remaining.is_some(), "pause_until": text_of(until_ns) });
         self.advise_about_consumer(id, "PAUSE", "consumer_pause", answer.clone())?;
         Ok(merged(answer, json!({ "pause_remaining": remaining })))
+    }
+
+    /// Refuses a sequence that could lie before the messages that a consumer's deliver policy has chosen, as nats-server does.
+    fn check_reset(&mut self, id: ConsumerId, seq: u64) -> Result<Progress, StepError> {
+        let config = &self.catalog.consumer(id)?.row.config;
+        let reason = match config.deliver_policy {
+            _ if seq == 0 => None,
+            DeliverPolicy::All | DeliverPolicy::ByStartSequence => None,
+            DeliverPolicy::ByStartTime => {
+                let start_ns = config.start_ns().unwrap_or(0);
+                self.job().may_step_aside = true;
+                let first = done!(self.find_first(id.stream, 0, &[], start_ns)?);
+                (seq < first.unwrap_or(self.state(id.stream)?.last + 1)).then_some("below start time")
+            }
+            DeliverPolicy::New | DeliverPolicy::Last | DeliverPolicy::LastPerSubject => Some("not allowed"),
+        };
+        let Some(reason) = reason else { return Ok(Progress::Done(())) };
+        Err(ApiError::new(ErrorKind::BadReset, format!("invalid reset sequence: {reason}")).into())
     }
 
     /// Moves a consumer to a sequence. For 0, this is its first message that is not acknowledged.

@@ -1,4 +1,5 @@
-//! Handles the `MIGRATE` requests, with which an administrator imports streams from a nats-server with their sequences and times.
+//! Handles the `MIGRATE` requests, with which an administrator imports streams from a nats-server or an export, with
+//! their sequences and times.
 //!
 //! Such a stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and none of its rules deletes
 //! anything, because all deletions come from the other server. An open stream never closes again, so nobody can choose the
@@ -10,21 +11,28 @@
 //! | `BEGIN` | creates the closed stream, or gives it a new configuration. It deletes the consumers of an earlier attempt |
 //! | `STORE`, `HOLD` | see [`crate::protocol::MigrationBatch`] |
 //! | `CONSUMER` | creates a consumer at a given place |
+//! | `UNFINISHED` | gives such a consumer the open messages that it has at its origin |
 //! | `OPEN` | opens the stream |
+//!
+//! The stream of retained messages is never closed. `STORE` adds the values of an export to it, as it would those of another store.
 
 mod batches;
 mod check;
+mod places;
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{FIRST_SEQUENCE_MAX, MIGRATION_ORIGIN_BYTES_MAX};
+use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::RawFilter;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 pub(in crate::keeper) use self::batches::Unpacking;
+use self::places::{Position, Unfinished};
 use super::advisory::Action;
 use super::answers::merged;
+use super::consumers::check_reach;
 use super::draft::Draft;
 use super::streams::read_config;
 use crate::clock;
@@ -33,7 +41,7 @@ use crate::keeper::publishing::mapping::mapping_agent;
 use crate::keeper::reading::search::check_filters;
 use crate::keeper::state::catalog::config_bytes;
 use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
-use crate::rows::{Migration, StreamRow};
+use crate::rows::{Import, Migration, StreamRow};
 
 /// Body of all requests but `STORE` and `HOLD`.
 #[derive(Debug, Default, Deserialize)]
@@ -42,10 +50,16 @@ struct Request {
     /// Text that tells the stream on the other server from an earlier one with its name.
     origin: String,
     config: Map<String, Value>,
+    import: Option<Import>,
     consumer: Option<Map<String, Value>>,
     /// First message that the consumer gets: the next one from this sequence and this time on.
     start_seq: u64,
     start_time: Option<String>,
+    /// Exact position of an exported consumer. It replaces the start.
+    position: Option<Position>,
+    /// Name of a placed consumer, and some of its open messages.
+    name: String,
+    unfinished: Vec<Unfinished>,
     /// Last sequence of the stream, with its time. That message may be deleted.
     last_seq: u64,
     last_time: Option<String>,
@@ -64,9 +78,14 @@ impl Keeper {
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
         let request = || read_json::<Request>(&operation.payload);
-        let closed = self.catalog.closed_id(name);
+        let is_of_values = name == RETAINED_STREAM;
+        let closed = if is_of_values { self.catalog.stream_id(name) } else { self.catalog.closed_id(name) };
         let stream = match action {
             "CHECK" => return self.check_migration(name, &request()?, operation),
+            "BEGIN" if is_of_values && request()?.import.is_some() => self.begin_values()?,
+            "OPEN" if is_of_values => closed?,
+            "CONSUMER" | "UNFINISHED" if is_of_values => return Err(ApiError::bad_request().into()),
+            "UNFINISHED" => return self.add_unfinished(closed?, &request()?),
             "BEGIN" => done!(self.begin_migration(name, &request()?, operation)?),
             "HOLD" => return Ok(Progress::Done(self.hold_payload(closed?, operation)?)),
             "STORE" => return self.unpack(closed?, operation),
@@ -76,6 +95,15 @@ impl Keeper {
         };
         let migration = json!({ "migration": self.catalog.stream(stream)?.row.migration });
         Ok(Progress::Done(merged(self.stream_info(stream, Value::Null)?, migration)))
+    }
+
+    /// Returns the stream of retained messages for an import.
+    fn begin_values(&mut self) -> Result<StreamId, ApiError> {
+        // The home would take a value that only a site has for a deleted one.
+        if self.site().is_some() {
+            return Err(ApiError::new(ErrorKind::BadRequest, "only the home imports retained values"));
+        }
+        self.ensure_retained_stream()
     }
 
     /// Returns the stream that earlier requests have made for this origin, closed or open.
@@ -108,7 +136,8 @@ impl Keeper {
         let mapped_by = done!(self.check_migrator(&config, &filters, operation)?);
         let Some(stream) = known else {
             done!(self.check_new_stream(&Draft::default(), &config, &filters, &*operation.rights)?);
-            let migration = Migration { origin: request.origin.clone(), opened_at: None, served_ns: 0 };
+            let migration =
+                Migration { origin: request.origin.clone(), opened_at: None, served_ns: 0, import: request.import };
             let row =
                 StreamRow { migration: Some(Box::new(migration)), mapped_by, ..StreamRow::new(config, self.clock.ns) };
             return Ok(Progress::Done(self.put_new_stream(row, filters)?));
@@ -172,15 +201,24 @@ impl Keeper {
             return Err(ApiError::consumer_exists().into());
         }
         let filters = config.filters()?;
-        self.check_reach(stream, &config, &filters, operation)?;
+        let closed = self.catalog.stream(stream)?;
+        if closed.row.migration.as_ref().is_some_and(|migration| migration.import.is_some()) {
+            // The stream may have lost the subjects of a filter, or have got them from its origins.
+            self.cache.visit(filters.len() * (filters.len() + closed.filters.len()));
+            check_reach(closed, &config, &filters, &filters, operation)?;
+        } else {
+            self.check_reach(stream, &config, &filters, operation)?;
+        }
 
         let state = self.state(stream)?;
-        let mut first = request.start_seq.clamp(state.first, 2 * FIRST_SEQUENCE_MAX.max(state.first));
+        let start_seq = request.position.map_or(request.start_seq, |position| position.looked.saturating_add(1));
+        let mut first = start_seq.clamp(state.first, 2 * FIRST_SEQUENCE_MAX.max(state.first));
         if let Some(ns) = time_of(request.start_time.as_deref())? {
             self.job().turn_to(Owner::Stream(stream));
             first = first.max(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(state.last + 1));
         }
         let id = done!(self.add_consumer(stream, config, filters, Some(first))?);
+        request.position.map(|position| self.continue_from(id, position)).transpose()?;
         self.adopt_letters(id, &*operation.rights, true)?;
         Ok(Progress::Done(self.consumer_info(id)?))
     }

@@ -407,6 +407,7 @@ impl Keeper {
             "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
             "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
             "glocal_refusal": query.glocal_refusal.then(|| self.refusal_for_room(stream_id)),
+            "glocal_foreign_seq": query.glocal_foreign_seq.then_some(self.catalog.stream(stream_id)?.row.foreign_seq()),
         });
         Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
     }

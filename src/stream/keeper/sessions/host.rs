@@ -13,11 +13,11 @@ use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
 use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
-use super::Sessions;
 use super::peers::PEER_KEY;
 use super::publish::retain_for_broker;
+use super::{Sessions, table};
 use crate::keeper::bounds::ledger::Resource;
-use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, StepError, Target};
+use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, Target};
 use crate::key::{Key, Kind};
 use crate::rows::Stored;
 use crate::store::Row;
@@ -102,7 +102,7 @@ impl Keeper {
     }
 
     /// Notes whether a session store passes the changes of the retained messages on. Returns true if one has done so until now.
-    pub(super) fn follow_retained(&mut self, is_followed: bool) -> bool {
+    pub(in crate::keeper) fn follow_retained(&mut self, is_followed: bool) -> bool {
         let Ok(id) = self.catalog.stream_id(RETAINED_STREAM) else { return false };
         let Ok(stream) = self.catalog.stream_mut(id) else { return false };
         let was_followed = std::mem::replace(&mut stream.row.is_followed, is_followed);
@@ -169,9 +169,24 @@ impl Keeper {
         }
     }
 
-    /// Compares the retained messages of the stores again, if a request has deleted some of them.
+    /// Makes one step of the import of a retained value. The other stores get it when the import ends.
+    pub(in crate::keeper) fn import_value(
+        &mut self,
+        message: &crate::protocol::Message,
+        administrator: &dyn Rights,
+    ) -> Result<Progress, StepError> {
+        let crate::protocol::Message { subject, ns, headers, payload, .. } = message.clone();
+        let value = Stored { subject, ns, headers, payload };
+        Self::check_imported_value(&value, administrator)?;
+        table::import(self, &value)
+    }
+
+    /// Compares the retained messages of the stores again, if a request has deleted or imported some of them.
     pub(in crate::keeper) fn note_api_request(&mut self, tokens: &[&str]) {
-        if let ["STREAM", "PURGE" | "DELETE", RETAINED_STREAM] | ["STREAM", "MSG", "DELETE", RETAINED_STREAM] = tokens {
+        if let ["STREAM", "PURGE" | "DELETE", RETAINED_STREAM]
+        | ["STREAM", "MSG", "DELETE", RETAINED_STREAM]
+        | ["MIGRATE", "OPEN", RETAINED_STREAM] = tokens
+        {
             self.with_sessions(Sessions::compare_values);
         }
     }

@@ -177,15 +177,10 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     if write.agent.is_some() {
         keeper.check_pending(&new)?;
     }
-    let stream = match stream_of(keeper) {
-        Some(stream) => stream,
-        None if is_deletion => return Ok(Progress::Done(Outcome::Same)),
-        None => {
-            let stream = keeper.create_retained_stream()?;
-            keeper.follow_retained(keeper.writers.sessions.is_some());
-            stream
-        }
-    };
+    if is_deletion && stream_of(keeper).is_none() {
+        return Ok(Progress::Done(Outcome::Same));
+    }
+    let stream = keeper.ensure_retained_stream()?;
     let old = done!(entry_of(keeper, stream, &new.subject)?);
     let is_judged = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
     if let Some(old) = old.as_ref().filter(|_| is_judged || write.agent.is_none())
@@ -212,6 +207,18 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     keeper.append_expiring(&admission, Entry::default(), ttl)?;
     write.agent.into_iter().for_each(|agent| keeper.ledger.introduce(agent));
     Ok(Progress::Done(Outcome::Changed))
+}
+
+/// Stores an exported value with its time and its writer, unless its name has one that is as new.
+pub(super) fn import(keeper: &mut Keeper, exported: &Stored) -> Result<Progress, StepError> {
+    let stream = keeper.ensure_retained_stream()?;
+    let value = Value::of(keeper, exported);
+    if done!(entry_of(keeper, stream, &exported.subject)?).is_some_and(|old| old.ns >= value.ns) {
+        return Ok(Progress::Done(()));
+    }
+    let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
+    done!(try_write(keeper, Write { message: &message, ns: value.ns, agent: None })?);
+    Ok(Progress::Done(()))
 }
 
 /// Deletes a value that a search has found.

@@ -59,7 +59,7 @@ fn a_source_replaces_the_share_of_its_origin() {
         let mut message = Stored { subject: "c.a".into(), ns: START_NS, headers, payload };
         let added = home.keeper.add_copied_counter(stream, &mut message, origin, "c.a").unwrap();
         assert_eq!((added, message.payload.clone()), (Progress::Done(true), format!(r#"{{"val":"{sum}"}}"#).into()));
-        let admission = Keeper::admit_migrated(stream, message, None, &All).unwrap();
+        let admission = home.keeper.admit_migrated(stream, message, None, &All).unwrap();
         home.keeper.append(&admission, Entry::default()).unwrap();
         home.run(None);
     }

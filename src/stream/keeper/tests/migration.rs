@@ -21,6 +21,10 @@ impl Rights for Administrator {
     fn is_administrator(&self) -> bool {
         true
     }
+
+    fn sender(&self) -> Option<String> {
+        Some("acme/hq/admin".to_owned())
+    }
 }
 
 fn begun() -> Home {
@@ -43,8 +47,12 @@ fn batch(after: u64, sequences: &[u64]) -> MigrationBatch {
 }
 
 fn store(home: &mut Home, batch: &MigrationBatch) -> Value {
+    store_in(home, "S", batch)
+}
+
+fn store_in(home: &mut Home, stream: &str, batch: &MigrationBatch) -> Value {
     let reply = Some(Address { inbox: "_INBOX.test".into(), origin: BrokerIndex(1), token: 2 });
-    let subject = "$JS.API.MIGRATE.STORE.S".into();
+    let subject = format!("$JS.API.MIGRATE.STORE.{stream}").into();
     let rights = Arc::clone(&home.rights);
     let answers = home.run(Some(&Operation {
         subject,
@@ -137,4 +145,69 @@ fn the_check_finds_what_the_beginning_refuses() {
         let refusal = home.ask("MIGRATE.BEGIN.N", &request)["error"]["description"].take();
         assert_eq!(home.ask("MIGRATE.CHECK.N", &request)["refused"], json!([refusal]));
     }
+}
+
+fn importing(name: &str) -> Home {
+    let mut home = Home { rights: Arc::new(Administrator), is_cold: true, ..Home::new() };
+    let request =
+        json!({ "origin": "x", "config": { "name": name, "subjects": ["s.*"] }, "import": { "foreign_seq": 0 } });
+    assert_eq!(home.ask(&format!("MIGRATE.BEGIN.{name}"), &request)["error"], Value::Null);
+    home
+}
+
+#[test]
+fn an_import_keeps_only_the_senders_of_its_own_tenant() {
+    let mut home = importing("S");
+    let mut batch = batch(0, &[1, 2, 3]);
+    let claims = [
+        "Glocal-Sender: acme/hq/alice",
+        "Glocal-Sender: beta/hq/bob",
+        "Glocal-Sender: acme/hq/alice\r\nglocal-sender: beta",
+    ];
+    for (message, claim) in batch.messages.iter_mut().zip(claims) {
+        message.headers = format!("NATS/1.0\r\n{claim}\r\n\r\n").into();
+    }
+    store(&mut home, &batch);
+    home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 3 }));
+    assert_eq!([1, 2, 3].map(|seq| home.stored("S", seq).1.contains("ender")), [true, false, false]);
+}
+
+#[test]
+fn an_imported_consumer_has_the_open_messages_of_its_origin() {
+    let mut home = importing("S");
+    store(&mut home, &batch(0, &[1, 2, 3, 4, 5, 6]));
+    let position = json!({ "looked": 5, "delivered": 5, "delivery": 9 });
+    home.ask(
+        "MIGRATE.CONSUMER.S",
+        &json!({ "consumer": { "durable_name": "c", "ack_policy": "explicit" }, "position": position }),
+    );
+    let until = crate::clock::text_of(START_NS + 3_600_000_000_000);
+    let unfinished = json!([{ "seq": 1, "deliveries": 3, "dead": true }, { "seq": 2, "deliveries": 1, "until": until }, { "seq": 4, "deliveries": 2 }]);
+    for _ in 0..2 {
+        assert_eq!(
+            home.ask("MIGRATE.UNFINISHED.S", &json!({ "name": "c", "unfinished": unfinished }))["error"],
+            Value::Null
+        );
+    }
+    let ahead = json!({ "name": "c", "unfinished": [{ "seq": 6, "deliveries": 1 }] });
+    assert_eq!(home.ask("MIGRATE.UNFINISHED.S", &ahead)["error"]["code"], 400);
+    home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 6 }));
+    home.restart();
+
+    let place = home.ask("CONSUMER.INFO.S.c", &json!({ "glocal_place_from": 0 }))["glocal_place"].take();
+    assert_eq!((&place["unfinished"], &place["position"]["looked"]), (&unfinished, &json!(5)));
+    assert_eq!(payloads(&home.pull("S", "c", 9)), ["4", "6"]);
+}
+
+#[test]
+fn an_imported_retained_value_replaces_no_newer_one() {
+    let mut home = importing("MQTT_retained");
+    let mut import = |ns, payload: &'static str| {
+        let message =
+            Message { seq: 7, ns, subject: "$MQTT.retained.a".into(), headers: Bytes::new(), payload: payload.into() };
+        let batch = MigrationBatch { after: 6, messages: vec![message], ..MigrationBatch::default() };
+        store_in(&mut home, "MQTT_retained", &batch)["seq"].take()
+    };
+    assert_eq!([import(START_NS - 5, "new"), import(START_NS - 9, "old"), import(START_NS - 5, "new")], [1, 1, 1]);
+    assert_eq!(store_in(&mut home, "MQTT_retained", &batch(0, &[8]))["error"]["code"], 400, "another subject");
 }

@@ -103,7 +103,7 @@ fn change(first: u64, last: u64) -> impl Strategy<Value = Change> {
         6 => create,
         5 => pull,
         4 => seq().prop_map(move |seq| request("STREAM.MSG.DELETE.S", json!({ "seq": seq }))),
-        2 => (name(), seq()).prop_map(move |(name, seq)| request(&format!("CONSUMER.RESET.S.{name}"), json!({ "seq": seq }))),
+        2 => (name(), seq()).prop_map(move |(name, seq)| request(&format!("CONSUMER.RESET.S.{name}"), json!({ "seq": seq, "glocal_any_policy": true }))),
         1 => name().prop_map(move |name| request(&format!("CONSUMER.DELETE.S.{name}"), json!({}))),
         2 => (prop::sample::select(&FILTERS[2..]), 0..400)
             .prop_map(move |(filter, keep)| request("STREAM.PURGE.S", json!({ "filter": filter, "keep": keep }))),

@@ -1,8 +1,9 @@
 //! Collects the problems for which a part of the broker has words of its own. `glocal status --json` also has each as a field.
 
-use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::limits::{PROBLEM_LASTING_MS, PROXY_PROBLEMS_MAX};
 use glocal_core::name::{SiteName, TenantId};
 use glocal_core::tenant::Tenant;
+use glocal_core::text::shell_word;
 use glocal_stream::keeper::{Gap, Receiver};
 
 use super::super::facts::{Remark, Store};
@@ -11,6 +12,7 @@ use crate::controller::enrolment;
 use crate::controller::health::Reason;
 use crate::net::tunnel::congestion_advice;
 use crate::os::last_backup::LastBackup;
+use crate::os::proxies;
 use crate::streams::HomeRefusal;
 use crate::streams::recent::Count;
 use crate::streams::shortages::Shortage;
@@ -60,7 +62,36 @@ fn of_broker(view: &View<'_>) -> Vec<Remark> {
         enrolment::ROOT_KEY => (Reason::RootKey, text),
         _ => (Reason::Enrolment, text),
     });
-    pending.chain(duplicates).chain(enrolment).map(|(reason, text)| Remark::new(reason, None, text)).collect()
+    let of_proxies = proxies::of_broker(&context.config().state_dir).into_iter().flat_map(of_proxy);
+    pending
+        .chain(duplicates)
+        .chain(enrolment)
+        .chain(of_proxies)
+        .map(|(reason, text)| Remark::new(reason, None, text))
+        .collect()
+}
+
+fn of_proxy(found: proxies::Found) -> Vec<(Reason, String)> {
+    let (name, file) = (&found.name, shell_word(found.file.as_os_str().as_encoded_bytes()));
+    if !found.is_running() {
+        let text = format!(
+            "the proxy {name} does not run, so its devices are out; start it, or delete {file} if it is gone for good"
+        );
+        return vec![(Reason::ProxyStopped, text)];
+    }
+    let Some(record) = &found.record else {
+        return vec![(
+            Reason::ProxyFlawed,
+            format!("the state of the proxy {name} is not known: {file} cannot be read"),
+        )];
+    };
+    let (problems_max, chars_max) = PROXY_PROBLEMS_MAX;
+    let describe = |trouble: &proxies::Trouble| {
+        let reason = if trouble.is_critical { Reason::ProxyFailing } else { Reason::ProxyFlawed };
+        let text: String = trouble.text.chars().filter(|letter| !letter.is_control()).take(chars_max).collect();
+        (reason, format!("the proxy {name}: {text}"))
+    };
+    record.problems.iter().take(problems_max).map(describe).collect()
 }
 
 /// Returns a line if the bundle has a setting that the broker has read only at its start.

@@ -2,14 +2,13 @@
 //! message or deletion.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::FIRST_SEQUENCE_MAX;
+use glocal_core::limits::{FIRST_SEQUENCE_MAX, HEADERS_BYTES_MAX};
 use serde_json::{Value, json};
 
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::gate::name_of;
 use crate::keeper::publishing::directives::{Directives, Header};
-use crate::keeper::publishing::room::Shape;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::{Message, MigrationBatch};
@@ -64,7 +63,10 @@ impl Keeper {
         self.cache.cost += operation.payload.len() as u64;
         let mut batch = MigrationBatch::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
         let last = self.state(stream)?.last;
-        if last < batch.after {
+        // Retained values get new sequences, and an import deletes none.
+        if self.is_retained_stream(stream) {
+            batch.deleted.clear();
+        } else if last < batch.after {
             return Err(ApiError::wrong_last_sequence(last));
         }
         if batch.held != 0 {
@@ -87,7 +89,9 @@ impl Keeper {
             return Ok(Progress::More);
         }
         let Some(message) = unpacking.batch.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
-        if message.seq > self.state(stream)?.last {
+        if self.is_retained_stream(stream) {
+            done!(self.import_value(message, rights).map_err(|error| naming(message, error))?);
+        } else if message.seq > self.state(stream)?.last {
             self.store_migrated(stream, message, rights).map_err(|error| naming(message, error))?;
         }
         unpacking.messages += 1;
@@ -110,7 +114,7 @@ impl Keeper {
 
         let Message { subject, headers, payload, .. } = message.clone();
         let target = directives.text(Header::ScheduleTarget).filter(|_| is_schedule);
-        let admission = Self::admit_migrated(stream, Stored { subject, ns, headers, payload }, target, rights)?;
+        let admission = self.admit_migrated(stream, Stored { subject, ns, headers, payload }, target, rights)?;
         self.check_quota(admission.message())?;
         let id = self.recent_id(stream, &directives, ns)?;
 
@@ -126,7 +130,8 @@ impl Keeper {
     }
 
     fn check_quota(&self, message: &Stored) -> Result<(), ApiError> {
-        if Shape::of_copied(message, &message.headers).content_bytes > self.quota.payload_bytes.into() {
+        // Stores add headers to a message of the largest size, such as its sender, its origin or the facts of a dead letter.
+        if message.payload.len() > self.quota.payload_bytes as usize || message.headers.len() > HEADERS_BYTES_MAX {
             Err(ApiError::message_too_large())
         } else if self.catalog.tenant.bytes + message.size() > self.quota.bytes {
             let reason = format!("the tenant's quota of {} bytes is used up", self.quota.bytes);

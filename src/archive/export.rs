@@ -1,0 +1,148 @@
+//! Exports the streams of one store, each with its description. That gets its `count` last, which marks the stream as complete.
+
+mod consumers;
+mod messages;
+mod objects;
+mod values;
+
+use std::path::Path;
+
+use glocal_client::StreamInfo;
+use glocal_core::name::SiteName;
+use serde_json::{Value, json};
+
+pub(crate) use self::values::key_of;
+use crate::error::{ArchiveError, Result};
+use crate::layout::{Files, Layout, List};
+use crate::line::Lines;
+use crate::names::Kind;
+use crate::records::{Description, is_at_sites};
+use crate::store::Store;
+
+/// A running export. It keeps others out of its directory.
+pub struct Exporter<'s> {
+    store: Store<'s>,
+    layout: Layout,
+}
+
+/// A stream in an export.
+#[derive(Debug)]
+pub struct Exported {
+    /// Number of its messages, or of its objects.
+    pub count: u64,
+    /// Everything of it that an import cannot restore, in words.
+    pub left_behind: Vec<String>,
+}
+
+impl<'s> Exporter<'s> {
+    /// Makes the directory for these streams, or adds them to an export of the same store.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Directory`], or that of a file.
+    pub fn begin(store: Store<'s>, directory: &Path, streams: Vec<String>) -> Result<Self> {
+        let source =
+            format!("{}@{}", store.client.whoami().tenant, store.streams.site_name().unwrap_or(SiteName::HOME));
+        Ok(Self { layout: Layout::begin(directory, source, streams)?, store })
+    }
+
+    /// Exports one of them, unless an earlier run has done so.
+    ///
+    /// # Errors
+    /// [`ArchiveError`]. The files stay for the next run.
+    pub async fn export(&self, info: &StreamInfo) -> Result<Exported> {
+        let name = &info.config.name;
+        let files = self.layout.make_files(name)?;
+        let mut description = match files.description()? {
+            Some(earlier) if is_of(&earlier, info) => earlier,
+            Some(_) => {
+                let cause = "the directory has another stream with this name; export it into a new one";
+                return Err(ArchiveError::Conflict(cause.to_owned()));
+            }
+            None => self.describe(&files, info).await?,
+        };
+        let count = match description.count {
+            Some(count) => self.keep(&files, name, count)?,
+            None => self.fill(&files, name, &mut description).await?,
+        };
+        check_copies(info)?;
+        Ok(Exported { count, left_behind: description.left_behind })
+    }
+
+    /// Writes the description of an unfinished export. Consumers have their places from before the first message, so none skips one.
+    async fn describe(&self, files: &Files, info: &StreamInfo) -> Result<Description> {
+        let name = &info.config.name;
+        let answer =
+            self.store.ask(name, &format!("STREAM.INFO.{name}"), json!({ "glocal_foreign_seq": true })).await?;
+        let config = part(info, "config");
+        let mut left_behind = Vec::from_iter(lost_origins(&config).map(str::to_owned));
+        let description = Description {
+            config,
+            created: part(info, "created").as_str().unwrap_or_default().to_owned(),
+            state: part(info, "state"),
+            consumers: consumers::export(&self.store, files, name, &mut left_behind).await?,
+            count: None,
+            foreign_seq: answer.pointer("/state/glocal_foreign_seq").and_then(Value::as_u64),
+            chunks: None,
+            left_behind,
+        };
+        files.write_description(&description)?;
+        Ok(description)
+    }
+
+    fn keep(&self, files: &Files, name: &str, count: u64) -> Result<u64> {
+        if Kind::of(name).0 != Kind::Objects
+            && let Err(error) = files.read(List::Messages).and_then(|file| Lines::new(file).check(count))
+        {
+            return Err(ArchiveError::Conflict(format!("the earlier export is damaged; use a new directory: {error}")));
+        }
+        self.store.note(&format!("{name} was exported before, and stays as it was then"));
+        Ok(count)
+    }
+
+    async fn fill(&self, files: &Files, name: &str, description: &mut Description) -> Result<u64> {
+        let kind = Kind::of(name).0;
+        let count = match kind {
+            Kind::Objects => objects::export(&self.store, files, name, description).await?,
+            Kind::Stream | Kind::Keys => messages::export(&self.store, files, name, description, |_| Ok(None)).await?,
+        };
+        if kind == Kind::Keys {
+            values::write(files)?;
+        }
+        description.count = Some(count);
+        files.write_description(description)?;
+        Ok(count)
+    }
+}
+
+fn part(info: &StreamInfo, key: &str) -> Value {
+    info.json().get(key).cloned().unwrap_or_default()
+}
+
+fn is_of(description: &Description, info: &StreamInfo) -> bool {
+    description.config.get("name") == part(info, "config").get("name") && part(info, "created") == *description.created
+}
+
+/// Says what a stream with these settings stops doing after an import.
+pub(crate) fn lost_origins(config: &Value) -> Option<&'static str> {
+    if is_at_sites(config) {
+        return Some("its place at every site; 'glocal tenant apply' or --at-sites --update gives it to the new sites");
+    }
+    let copies = ["sources", "mirror"].iter().any(|key| config.get(key).is_some_and(|origins| *origins != json!([])));
+    copies.then_some("its origins; it keeps its messages, but no longer copies from other streams")
+}
+
+/// Fails if messages that belong into a stream wait at an origin, so that its export lacks them.
+fn check_copies(info: &StreamInfo) -> Result<()> {
+    // A source for all sites also lists those without the stream. A complete mirror is meant to be read in a cut.
+    let stopped = info.sources.iter().filter(|copy| copy.cause.is_some() && copy.state != "missing");
+    let behind = stopped.chain(info.mirror.iter().filter(|mirror| mirror.cause.is_some() && !mirror.is_complete));
+    let origins = Vec::from_iter(behind.map(|copy| format!("{} ({})", copy.origin(), copy.state)));
+    if origins.is_empty() {
+        return Ok(());
+    }
+    Err(ArchiveError::Conflict(format!(
+        "it is exported, but lacks the messages that wait at {}; export these there with --site, or everything into a new \
+         directory when the copy is current",
+        origins.join(", ")
+    )))
+}

@@ -1,0 +1,117 @@
+//! Exports the durable consumers of a stream, each with its position and its open messages.
+
+use std::io::Write as _;
+
+use glocal_client::ErrorKind;
+use glocal_core::mqtt::RETAINED_STREAM;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::error::{ArchiveError, Result};
+use crate::layout::{Files, List};
+use crate::records::{Consumer, Place, is_of_copy};
+use crate::store::Store;
+
+/// One answer about the place of a consumer.
+#[derive(Deserialize)]
+struct Page {
+    position: Value,
+    /// Lower bound for its next message that is not open.
+    next_new: u64,
+    unfinished: Vec<Map<String, Value>>,
+    /// Beginning of the next page.
+    next_seq: Option<u64>,
+}
+
+/// Returns the consumers for the stream's description, and writes their open messages.
+pub(super) async fn export(
+    store: &Store<'_>,
+    files: &Files,
+    stream: &str,
+    left_behind: &mut Vec<String>,
+) -> Result<Vec<Consumer>> {
+    files.remove(List::Unfinished)?;
+    let (mut consumers, mut lost, mut inexact) = (Vec::new(), Vec::new(), Vec::new());
+    let all = store.repeat(stream, || store.streams.list_consumers(stream)).await?;
+    for info in all.iter().filter(|info| !info.json().get("config").is_some_and(is_of_copy)) {
+        let config = info.json().get("config").filter(|config| config.get("durable_name").is_some());
+        // Retained values get new sequences.
+        let Some(config) = config.filter(|_| stream != RETAINED_STREAM) else {
+            lost.push(info.name.as_str());
+            continue;
+        };
+        let place = export_place(store, files, stream, &info.name).await?;
+        inexact.extend(place.is_none().then_some(info.name.as_str()));
+        // The floor is 0 until the first delivery, wherever the consumer begins.
+        let passed =
+            if info.delivered.consumer_seq == 0 { info.delivered.stream_seq } else { info.ack_floor.stream_seq };
+        let next_seq = place.as_ref().map_or(passed + 1, |place| place.next_seq);
+        consumers.push(Consumer { config: config.clone(), next_seq, place });
+    }
+
+    if !lost.is_empty() {
+        let kind = if stream == RETAINED_STREAM { "its consumers" } else { "the consumers that are not durable" };
+        left_behind.push(format!("{kind}: {}", some(&lost)));
+    }
+    if !inexact.is_empty() {
+        left_behind.push(format!(
+            "the acknowledgements of {} behind their first open message; they need a store of 0.9.0, and the right to \
+             ask for each consumer",
+            some(&inexact)
+        ));
+    }
+    Ok(consumers)
+}
+
+/// Returns `None` if the store does not tell the place.
+async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str) -> Result<Option<Place>> {
+    let Some(mut page) = page_from(store, stream, name, 0).await? else { return Ok(None) };
+    // A later page may show a later state. Messages behind this position are delivered in any case.
+    let mut place = Place { next_seq: page.next_new, position: page.position.take(), unfinished: 0 };
+    let looked = place.position.get("looked").and_then(Value::as_u64).unwrap_or(0);
+    let mut lines = String::new();
+    loop {
+        for mut open in page.unfinished {
+            let Some(seq) = open.get("seq").and_then(Value::as_u64).filter(|seq| *seq <= looked) else { continue };
+            if !open.contains_key("dead") {
+                place.next_seq = place.next_seq.min(seq);
+            }
+            open.insert("consumer".to_owned(), name.into());
+            lines += &format!("{}\n", Value::Object(open));
+            place.unfinished += 1;
+        }
+        let Some(seq) = page.next_seq.filter(|seq| *seq <= looked) else { break };
+        let Some(next) = page_from(store, stream, name, seq).await? else { return Ok(None) };
+        page = next;
+    }
+
+    if !lines.is_empty() {
+        let mut list = files.append(List::Unfinished)?;
+        let written = list.file.write_all(lines.as_bytes()).and_then(|()| list.file.sync_all());
+        written.map_err(ArchiveError::writing(&list.path))?;
+    }
+    Ok(Some(place))
+}
+
+async fn page_from(store: &Store<'_>, stream: &str, name: &str, seq: u64) -> Result<Option<Page>> {
+    let request = format!("CONSUMER.INFO.{stream}.{name}");
+    match store.ask(&format!("consumer {name}"), &request, json!({ "glocal_place_from": seq })).await {
+        Ok(answer) => Ok(answer.get("glocal_place").and_then(|page| Page::deserialize(page).ok())),
+        Err(ArchiveError::Store { source, .. }) if is_refusal(&source) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_refusal(error: &glocal_client::StreamError) -> bool {
+    use glocal_client::{RequestError, StreamError};
+    matches!(error, StreamError::Request(RequestError::Denied(_)))
+        || matches!(error.kind(), Some(ErrorKind::NotPermitted | ErrorKind::ConsumerNotFound))
+}
+
+/// Names the first few of many.
+fn some(names: &[&str]) -> String {
+    match names.split_at_checked(5) {
+        Some((named, rest)) if !rest.is_empty() => format!("{} and {} more", named.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}

@@ -1,0 +1,108 @@
+//! Exports the messages of one stream. It asks for each by its sequence, so it needs no consumer, and takes no job from a queue.
+
+use std::io::{self, BufWriter, Write as _};
+use std::os::unix::fs::FileExt as _;
+
+use futures_util::future::try_join_all;
+use glocal_client::{ErrorKind, StoredMessage};
+use serde_json::json;
+
+use super::part;
+use crate::error::{ArchiveError, Result};
+use crate::folder::Opened;
+use crate::layout::{Files, List};
+use crate::line::{Chunk, Line, Lines};
+use crate::records::Description;
+use crate::store::Store;
+
+/// Number of requests at a time, which hides the round trips. Large messages need fewer.
+const WINDOW: u64 = 64;
+const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
+/// Number of times that the export goes on with messages that have come meanwhile. In a bucket, they replace earlier ones.
+const ROUNDS: usize = 3;
+
+/// Returns the number of messages in the file. `find` returns the place of a payload that another file has already.
+pub(super) async fn export(
+    store: &Store<'_>,
+    files: &Files,
+    name: &str,
+    description: &mut Description,
+    mut find: impl FnMut(&StoredMessage) -> Result<Option<Chunk>>,
+) -> Result<u64> {
+    let (Opened { file, path, .. }, mut count, mut last_seq) = resume(files)?;
+    let mut file = BufWriter::new(file);
+    for round in 0..=ROUNDS {
+        let info = store.repeat(name, || store.streams.stream_info(name)).await?;
+        let end = info.state.last_seq;
+        if last_seq > end {
+            let cause = "the stream has gone back since the first attempt; export it into a new directory";
+            return Err(ArchiveError::Conflict(cause.to_owned()));
+        }
+        description.state = part(&info, "state");
+        if last_seq == end {
+            break;
+        }
+        if round == ROUNDS {
+            store.warn(&format!("{name} is still written to, so the export ends at message {last_seq}"));
+            break;
+        }
+        let before = info.state.first_seq.saturating_sub(1);
+        let mut window = 1;
+        while last_seq < end {
+            let messages;
+            (messages, last_seq) = read_after(store, name, last_seq, window, end).await?;
+            // A sparse stream gets small windows.
+            let largest = messages.iter().map(|message| message.payload.len() as u64).max().unwrap_or(0);
+            window = (2 * messages.len() as u64).min(WINDOW_BYTES / largest.max(1)).clamp(1, WINDOW);
+            for message in messages {
+                let line = Line::new(&message, find(&message)?);
+                let written = serde_json::to_writer(&mut file, &line).map_err(io::Error::from);
+                written.and_then(|()| file.write_all(b"\n")).map_err(ArchiveError::writing(&path))?;
+                count += 1;
+            }
+            store.host.progress(name, last_seq.saturating_sub(before), end.saturating_sub(before));
+        }
+    }
+    file.flush().and_then(|()| file.get_ref().sync_all()).map_err(ArchiveError::writing(&path))?;
+    Ok(count)
+}
+
+/// Opens the file behind its last whole message. Returns it with the number of its messages, and the last sequence.
+fn resume(files: &Files) -> Result<(Opened, u64, u64)> {
+    let mut list = files.append(List::Messages)?;
+    let mut lines = Lines::new(files.read(List::Messages)?);
+    while let Ok(Some(_)) = lines.next_message() {}
+    let mut cut = || {
+        list.file.set_len(lines.bytes)?;
+        let mut last = [b'\n'];
+        lines.bytes.checked_sub(1).map(|at| list.file.read_exact_at(&mut last, at)).transpose()?;
+        if last == [b'\n'] { Ok(()) } else { list.file.write_all(b"\n") }
+    };
+    cut().map_err(ArchiveError::writing(&lines.path))?;
+    Ok((list, lines.count, lines.last_seq))
+}
+
+/// Returns the messages among the next `window` sequences, or the next one behind them, with the last sequence that this covers.
+async fn read_after(
+    store: &Store<'_>,
+    stream: &str,
+    after: u64,
+    window: u64,
+    end: u64,
+) -> Result<(Vec<StoredMessage>, u64)> {
+    let last = end.min(after + window);
+    let get = async |seq: u64| {
+        // The last request also skips the deleted messages that follow.
+        let which = if seq == last { json!({ "seq": seq, "next_by_subj": ">" }) } else { json!({ "seq": seq }) };
+        let attempt = || async {
+            match store.streams.message(stream, which.clone()).await {
+                Err(error) if error.kind() == Some(ErrorKind::NoMessage) => Ok(None),
+                result => result.map(Some),
+            }
+        };
+        store.repeat(&format!("message {seq}"), attempt).await
+    };
+    let found = try_join_all((after + 1..=last).map(get)).await?;
+    let covered = found.last().and_then(Option::as_ref).map_or(end, |message| message.seq);
+    Ok((found.into_iter().flatten().collect(), covered))
+}

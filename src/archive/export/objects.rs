@@ -1,0 +1,113 @@
+//! Exports a bucket of objects. Each object is a file, and a second one has its name, its digest and its other facts.
+//!
+//! The bucket's messages follow, so that an import can restore their sequences and times. The line of a chunk only names its place in the
+//! object's file.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+
+use glocal_client::{BucketError, ObjectStore, StoredMessage};
+use serde_json::Value;
+
+use super::messages;
+use crate::error::{ArchiveError, Result};
+use crate::layout::{AllFacts, Files, List, Values};
+use crate::line::Chunk;
+use crate::names::Kind;
+use crate::records::{Chunks, Description, Facts, Tally};
+use crate::store::Store;
+
+/// Name of an object, and the bytes of it that chunks have had so far.
+type Cursor = (String, u64);
+
+/// Returns the number of objects in the directory.
+pub(super) async fn export(
+    store: &Store<'_>,
+    files: &Files,
+    stream: &str,
+    description: &mut Description,
+) -> Result<u64> {
+    // The lines of an earlier attempt may refer to files that this one replaces.
+    files.remove(List::Messages)?;
+    let (values, all_facts) = (files.make_values()?, files.make_facts()?);
+    if has_objects(&description.config) {
+        download_all(store, stream, &values, &all_facts).await?;
+    }
+
+    let (mut tally, mut cursors) = (Tally::default(), BTreeMap::new());
+    for facts in all_facts.all()? {
+        let facts = facts?;
+        tally.add(&facts);
+        cursors.extend(facts.link.is_none().then_some((facts.id, (facts.name, 0))));
+    }
+    let find = |message: &StoredMessage| find_chunk(&values, &mut cursors, message);
+    let messages = messages::export(store, files, stream, description, find).await?;
+    description.chunks = Some(Chunks { messages, facts_digest: tally.digest() });
+    Ok(tally.count)
+}
+
+/// Returns false for an ordinary stream that has the name of a bucket.
+fn has_objects(config: &Value) -> bool {
+    let mut subjects = config.get("subjects").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+    config.get("mirror").is_some() || subjects.any(|subject| subject.starts_with("$O."))
+}
+
+async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_facts: &AllFacts) -> Result<()> {
+    let bucket = store.streams.object_store(Kind::of(stream).1).await?;
+    let total_bytes = store.repeat(stream, || store.streams.stream_info(stream)).await?.state.bytes;
+    let mut done_bytes = 0;
+    let mut names = bucket.names();
+    while let Some(name) = names.next().await? {
+        match download(&bucket, &name, values, all_facts).await {
+            Ok(bytes) => done_bytes += bytes,
+            Err(ArchiveError::Bucket(error)) if is_of_one_object(&error) => {
+                store.warn(&format!("{stream}: {error}; so it has no file, and only its messages are exported"));
+            }
+            Err(error) => return Err(error),
+        }
+        store.host.progress(stream, done_bytes, total_bytes);
+    }
+    Ok(())
+}
+
+const fn is_of_one_object(error: &BucketError) -> bool {
+    matches!(error, BucketError::NoObject(_) | BucketError::Changed(_) | BucketError::Damaged { .. })
+}
+
+/// Writes an object, unless an earlier run has done so. Returns its size.
+async fn download(bucket: &ObjectStore, name: &str, values: &Values, all_facts: &AllFacts) -> Result<u64> {
+    let info = bucket.info(name).await?;
+    let mut facts = Facts::from(&info);
+    if all_facts.of(name)?.as_ref() == Some(&facts) {
+        return Ok(info.size);
+    }
+    if info.link.is_none() {
+        let mut download = bucket.get(name).await?;
+        let mut draft = values.draft(name)?;
+        while let Some(chunk) = download.next().await? {
+            draft.file.write_all(&chunk).map_err(ArchiveError::writing(&draft.path))?;
+        }
+        values.finish(&draft, name)?;
+        facts = Facts::from(download.info());
+    }
+    all_facts.write(&facts)?;
+    Ok(info.size)
+}
+
+/// Returns the place of a message's payload, if it is the next part of an exported object.
+fn find_chunk(
+    values: &Values,
+    cursors: &mut BTreeMap<String, Cursor>,
+    message: &StoredMessage,
+) -> Result<Option<Chunk>> {
+    let cursor = message.subject.rsplit_once(".C.").and_then(|(_, id)| cursors.get_mut(id));
+    let (Some((name, offset)), Ok(bytes)) = (cursor, u32::try_from(message.payload.len())) else { return Ok(None) };
+    let mut part = vec![0; message.payload.len()];
+    if values.read(name)?.file.read_exact_at(&mut part, *offset).is_err() || part != message.payload {
+        return Ok(None);
+    }
+    let chunk = Chunk { object: name.clone(), offset: *offset, bytes };
+    *offset += u64::from(bytes);
+    Ok(Some(chunk))
+}

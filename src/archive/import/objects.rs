@@ -1,0 +1,167 @@
+//! Imports a bucket of objects. An unchanged export fills a new bucket with its messages, which keep their sequences and times.
+//!
+//! Otherwise each object is uploaded: into a bucket that exists, by a client that is no administrator, from an export of 0.8.0, or after
+//! somebody has changed the files.
+
+use std::io::Read as _;
+
+use aws_lc_rs::digest::{Context as Digest, SHA256};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE;
+use glocal_client::{
+    BucketError, ErrorKind, Headers, ObjectMeta, ObjectStore, Publish, RequestError, StreamError, Upload,
+};
+use glocal_core::text::hex;
+use glocal_migrate::MigrateError;
+use serde_json::{Value, json};
+
+use super::{Job, messages};
+use crate::error::{ArchiveError, Result};
+use crate::folder::Opened;
+use crate::layout::{AllFacts, missing};
+use crate::names::Kind;
+use crate::records::{Facts, Tally};
+
+const READ_BYTES: usize = 128 * 1024;
+const DIFFERS: &str = "it differs from the exported object; to keep the change, remove sha256 from its facts";
+
+pub(super) async fn import(job: &Job<'_>) -> Result<()> {
+    let all_facts = job.files.facts()?;
+    let tally = check(job, all_facts.as_ref()).await?;
+    if let Some(chunks) = job.description.chunks.as_ref().filter(|chunks| chunks.facts_digest == tally.digest()) {
+        match messages::import(job, chunks.messages).await {
+            Ok(true) => return Ok(()),
+            // An ordinary stream with the name of a bucket has no objects to compare.
+            Ok(false) if tally.count == 0 => return Ok(()),
+            Ok(false) => {}
+            Err(ArchiveError::Import(error)) if allows_uploads(&error) && (tally.count > 0 || chunks.messages == 0) => {
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    upload_all(job, all_facts.as_ref()).await
+}
+
+/// Checks the number of the objects, and their contents.
+async fn check(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<Tally> {
+    let mut tally = Tally::default();
+    for facts in all_facts.map(AllFacts::all).transpose()?.into_iter().flatten() {
+        let facts = facts?;
+        if facts.link.is_none() && facts.sha256.is_some() {
+            copy(open(job, &facts)?, &facts, None).await?;
+        }
+        tally.add(&facts);
+    }
+    let count = job.description.count.unwrap_or(0);
+    if tally.count != count {
+        let flaw = format!("it has {} objects, but the export has written {count}", tally.count);
+        return Err(ArchiveError::damaged(&job.files.path(".facts"), flaw));
+    }
+    Ok(tally)
+}
+
+/// Opens the file of an object, unless its size shows already that it has changed.
+fn open(job: &Job<'_>, facts: &Facts) -> Result<Opened> {
+    let file = job.files.values()?.ok_or_else(|| missing(&job.files.path("")))?.read(&facts.name)?;
+    // An export of 0.8.0 has only the size of the bucket.
+    let bytes_max = facts.size.or_else(|| job.description.state.get("bytes")?.as_u64()).unwrap_or(u64::MAX);
+    if facts.sha256.is_some() && file.bytes > bytes_max {
+        return Err(ArchiveError::damaged(&file.path, DIFFERS));
+    }
+    Ok(file)
+}
+
+/// Reads the file of an object, and compares its digest.
+async fn copy(mut object: Opened, facts: &Facts, mut upload: Option<&mut Upload>) -> Result<()> {
+    let (mut digest, mut buffer) = (Digest::new(&SHA256), vec![0; READ_BYTES]);
+    while let bytes @ 1.. = object.file.read(&mut buffer).map_err(ArchiveError::reading(&object.path))? {
+        let part = buffer.get(..bytes).unwrap_or_default();
+        digest.update(part);
+        if let Some(upload) = &mut upload {
+            upload.write(part).await?;
+        }
+    }
+    let is_same = facts.sha256.as_ref().is_none_or(|sha256| *sha256 == hex(digest.finish().as_ref()));
+    if is_same { Ok(()) } else { Err(ArchiveError::damaged(&object.path, DIFFERS)) }
+}
+
+fn allows_uploads(error: &MigrateError) -> bool {
+    let MigrateError::Store { source, .. } = error else { return false };
+    matches!(**source, StreamError::Request(RequestError::Denied(_)))
+        || matches!(source.kind(), Some(ErrorKind::StreamExists | ErrorKind::NotPermitted))
+}
+
+async fn upload_all(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<()> {
+    let Job { store, name: stream, description, .. } = job;
+    let name = Kind::of(stream).1;
+    let mut config = job.settled_config();
+    let is_sealed = config.as_object_mut().and_then(|fields| fields.remove("sealed")) == Some(Value::Bool(true));
+    if store.streams.stream_info(stream).await.is_ok() {
+        let advice = format!(
+            "after an interruption, 'glocal object prune {name} --idle 1s' frees the room of an unfinished one"
+        );
+        store.note(&format!("{name} exists, and gets the objects that it lacks; {advice}"));
+    } else {
+        store.ask(stream, &format!("STREAM.CREATE.{stream}"), config).await?;
+        let consumers = if description.consumers.is_empty() { "" } else { ", and its consumers are left out" };
+        store.note(&format!("the objects of {name} are uploaded, so they get the present time{consumers}"));
+    }
+
+    let bucket = store.streams.object_store(name).await?;
+    for (done, facts) in (1..).zip(all_facts.map(AllFacts::all).transpose()?.into_iter().flatten()) {
+        add(job, &bucket, facts?).await?;
+        store.host.progress(stream, done, description.count.unwrap_or(0));
+    }
+    if is_sealed {
+        let request = format!("STREAM.UPDATE.{stream}");
+        store.repeat(stream, || store.streams.merge(&request, json!({ "sealed": true }))).await?;
+    }
+    Ok(())
+}
+
+/// Stores an object or a link, unless the bucket has it.
+async fn add(job: &Job<'_>, bucket: &ObjectStore, facts: Facts) -> Result<()> {
+    let known = match bucket.info(&facts.name).await {
+        Ok(known) => Facts::from(&known),
+        Err(BucketError::NoObject { .. }) if facts.link.is_some() => return link(job, facts).await,
+        Err(BucketError::NoObject { .. }) => return upload(bucket, open(job, &facts)?, &facts).await,
+        Err(error) => return Err(error.into()),
+    };
+    if (known.sha256, known.link) == (facts.sha256, facts.link) {
+        return Ok(());
+    }
+    Err(ArchiveError::Conflict(format!(
+        "the bucket has another object '{}'; delete it to get the exported one",
+        facts.name
+    )))
+}
+
+async fn upload(bucket: &ObjectStore, object: Opened, facts: &Facts) -> Result<()> {
+    let mut meta = ObjectMeta::new(&facts.name);
+    meta.description.clone_from(&facts.description);
+    meta.headers.clone_from(&facts.headers);
+    meta.metadata.clone_from(&facts.metadata);
+    let mut upload = bucket.upload(meta)?;
+    if let Err(error) = copy(object, facts, Some(&mut upload)).await {
+        upload.abort().await;
+        return Err(error);
+    }
+    Ok(upload.finish().await.map(drop)?)
+}
+
+/// Stores a link as the clients of NATS do.
+async fn link(job: &Job<'_>, facts: Facts) -> Result<()> {
+    let Facts { name, description, headers, metadata, time, link, .. } = facts;
+    let bucket = Kind::of(job.name).1;
+    let link = link.map(|(bucket, name)| json!({ "bucket": bucket, "name": name.unwrap_or_default() }));
+    let subject = format!("$O.{bucket}.M.{}", BASE64_URL_SAFE.encode(&name));
+    // A link has no chunks, so its id only has to differ from those of the objects.
+    let id = hex(glocal_pki::sha256(name.as_bytes()).get(..11).unwrap_or_default());
+    let info = json!({
+        "name": name, "description": description, "headers": headers, "metadata": metadata, "bucket": bucket, "mtime": time,
+        "nuid": id, "size": 0, "chunks": 0, "options": { "link": link },
+    });
+    let headers = Headers::decode(b"NATS/1.0\r\nNats-Rollup: sub\r\n\r\n");
+    let publish = || Publish { headers: headers.clone(), ..Publish::new(subject.clone(), info.to_string()) };
+    job.store.repeat(&name, || job.store.streams.publish(publish())).await.map(drop)
+}

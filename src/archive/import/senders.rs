@@ -1,0 +1,85 @@
+//! Carries the recorded senders of messages over. A store takes only those of its own tenant, so they get that tenant's name.
+
+use bytes::Bytes;
+use glocal_core::limits::HEADERS_BYTES_MAX;
+use glocal_core::sender::{self, SENDER_HEADER};
+
+use super::Job;
+
+/// Headers whose value is a sender.
+const HEADERS: [&str; 2] = [SENDER_HEADER, "Glocal-Dead-Sender"];
+
+pub(super) struct Senders {
+    old_tenant: String,
+    new_tenant: String,
+    /// False if the store takes no sender at all.
+    is_taken: bool,
+    /// Numbers of the messages whose sender has got the new name, and of those that lose it.
+    renamed: u64,
+    lost: u64,
+}
+
+impl Senders {
+    pub(super) fn new(old_tenant: &str, new_tenant: &str, is_taken: bool) -> Self {
+        Self { old_tenant: old_tenant.to_owned(), new_tenant: new_tenant.to_owned(), is_taken, renamed: 0, lost: 0 }
+    }
+
+    pub(super) fn carry_over(&mut self, headers: &mut Bytes) {
+        if self.is_taken && self.old_tenant != self.new_tenant {
+            let renamed = self.rename(headers);
+            if renamed != *headers && renamed.len() <= HEADERS_BYTES_MAX {
+                self.renamed += 1;
+                *headers = renamed.into();
+            }
+        }
+        let is_own = |sender: &str| sender.split_once('/').is_some_and(|(tenant, _)| tenant == self.new_tenant);
+        self.lost += u64::from(!sender::claims_only(headers, |sender| self.is_taken && is_own(sender)));
+    }
+
+    fn rename(&self, block: &[u8]) -> Vec<u8> {
+        let mut renamed = Vec::with_capacity(block.len());
+        for line in block.split_inclusive(|byte| *byte == b'\n') {
+            let client = |header: &&'static str| {
+                let value = line.strip_prefix(header.as_bytes())?.strip_prefix(b": ")?;
+                Some((*header, value.strip_prefix(self.old_tenant.as_bytes())?.strip_prefix(b"/")?))
+            };
+            match HEADERS.iter().find_map(client) {
+                Some((header, client)) => {
+                    renamed.extend([header.as_bytes(), b": ", self.new_tenant.as_bytes(), b"/", client].concat());
+                }
+                None => renamed.extend(line),
+            }
+        }
+        renamed
+    }
+
+    pub(super) fn tell(&self, Job { store, name, .. }: &Job<'_>) {
+        if self.renamed > 0 {
+            store.note(&format!(
+                "{name}: the recorded senders of {} are now those of {}",
+                self.old_tenant, self.new_tenant
+            ));
+        }
+        if self.lost > 0 {
+            let cause = if self.is_taken { "it is no client of this tenant" } else { "the store is older than 0.9.0" };
+            store.warn(&format!("{name}: {} of its messages lose their {SENDER_HEADER}, because {cause}", self.lost));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_own_senders_follow_the_tenant() {
+        let mut senders = Senders::new("acme", "beta", true);
+        let carried = ["acme/plant/press", "acme2/plant/press", "partner"].map(|name| {
+            let mut headers = Bytes::from(format!("NATS/1.0\r\nGlocal-Sender: {name}\r\n\r\n"));
+            senders.carry_over(&mut headers);
+            sender::read(&headers).unwrap().to_owned()
+        });
+        assert_eq!(carried, ["beta/plant/press", "acme2/plant/press", "partner"]);
+        assert_eq!((senders.renamed, senders.lost), (1, 2));
+    }
+}

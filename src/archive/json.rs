@@ -1,0 +1,98 @@
+//! Reads and writes the JSON of an export. Parsed JSON can take eighty times its size, so its memory is estimated first.
+
+use std::io::{Read as _, Write as _};
+use std::time::SystemTime;
+
+use glocal_core::limits::{EXPORT_JSON_BYTES_MAX, EXPORT_JSON_MEMORY_BYTES_MAX};
+use glocal_core::text::decode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::error::{ArchiveError, Result};
+use crate::folder::Folder;
+
+/// Memory of an object, of a list, and of each of their items, in bytes.
+const OBJECT_BYTES: usize = 700;
+const LIST_BYTES: usize = 160;
+const ITEM_BYTES: usize = 100;
+
+/// Parses a text, unless its values would take more memory than this.
+pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], memory_bytes_max: usize) -> std::result::Result<T, String> {
+    if text.len().saturating_mul(OBJECT_BYTES) > memory_bytes_max && exceeds(text, memory_bytes_max) {
+        return Err("it has more contents than an export writes".to_owned());
+    }
+    serde_json::from_slice(text).map_err(|error| error.to_string().chars().take(300).collect())
+}
+
+fn exceeds(text: &[u8], memory_bytes_max: usize) -> bool {
+    let (mut memory_bytes, mut is_in_string) = (0, false);
+    let mut bytes = text.iter();
+    while let Some(byte) = bytes.next() {
+        memory_bytes += match (byte, is_in_string) {
+            (b'"', _) => {
+                is_in_string = !is_in_string;
+                0
+            }
+            (b'\\', true) => {
+                // An export escapes only signs of one byte. Others can have three.
+                if bytes.next() == Some(&b'u') {
+                    bytes.nth(3);
+                }
+                1
+            }
+            (_, true) => 1,
+            (b'{', false) => OBJECT_BYTES,
+            (b'[', false) => LIST_BYTES,
+            (b',', false) => ITEM_BYTES,
+            (_, false) => 0,
+        };
+        if memory_bytes > memory_bytes_max {
+            return true;
+        }
+    }
+    false
+}
+
+/// Reads a file. Returns `None` if it is missing.
+pub(crate) fn read<T: DeserializeOwned>(folder: &Folder, name: &str) -> Result<Option<T>> {
+    let Some(opened) = folder.read(name)? else { return Ok(None) };
+    if opened.bytes > EXPORT_JSON_BYTES_MAX {
+        return Err(ArchiveError::damaged(&opened.path, format!("it is larger than {EXPORT_JSON_BYTES_MAX} bytes")));
+    }
+    let mut bytes = Vec::new();
+    opened.file.take(EXPORT_JSON_BYTES_MAX).read_to_end(&mut bytes).map_err(ArchiveError::reading(&opened.path))?;
+    let text = decode(&bytes).map_err(|error| ArchiveError::damaged(&opened.path, error))?.text;
+    drop(bytes);
+    parse(text.as_bytes(), EXPORT_JSON_MEMORY_BYTES_MAX)
+        .map(Some)
+        .map_err(|flaw| ArchiveError::damaged(&opened.path, flaw))
+}
+
+/// Replaces a file, durably.
+pub(crate) fn write(folder: &Folder, name: &str, value: &impl Serialize) -> Result<()> {
+    let mut draft = folder.draft(name)?;
+    let text = serde_json::to_string_pretty(value).map_err(std::io::Error::from);
+    text.and_then(|text| draft.file.write_all((text + "\n").as_bytes())).map_err(ArchiveError::writing(&draft.path))?;
+    folder.finish(&draft, name)
+}
+
+pub(crate) fn time_text(time: SystemTime) -> String {
+    OffsetDateTime::from(time).format(&Rfc3339).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn structure_counts_outside_of_strings_only() {
+        let fits = |text: String| parse::<Value>(text.as_bytes(), 10_000).is_ok();
+        assert!(fits(format!(r#""{}""#, r#"{\",\u0000"#.repeat(2000))));
+        assert!(!fits(format!("[{}0]", r#"{"":0},"#.repeat(20))));
+        assert!(!fits(format!(r#""{}""#, "x".repeat(10_001))));
+    }
+}

@@ -1,0 +1,269 @@
+//! All files of an export. Other modules ask for one by its stream, key or object, and never make a path.
+
+use std::path::{Path, PathBuf};
+
+use glocal_core::format;
+use glocal_core::jetstream::is_name;
+use glocal_core::limits::EXPORT_CONFIG_BYTES_MAX;
+use serde_json::Value;
+
+use crate::error::{ArchiveError, Result};
+use crate::folder::{Folder, Opened};
+use crate::json;
+use crate::names::{Kind, Names};
+use crate::records::{Contents, Description, Facts};
+
+const CONTENTS: &str = "export.json";
+/// Version of the layout. Version 2 has added `origin` to the messages, which release 0.8.0 refuses.
+const VERSION: u64 = 2;
+/// A stream that version 1 has taken for a bucket without a name. Its keys went among the files of the other buckets.
+pub(crate) const NAMELESS_BUCKET: &str = "KV_";
+const NEW_DIRECTORY: &str = "choose a new or empty directory";
+
+pub(crate) struct Layout {
+    root: Folder,
+    pub(crate) contents: Contents,
+}
+
+/// Files of one stream.
+pub(crate) struct Files {
+    folder: Folder,
+    /// Their name without a suffix.
+    stem: String,
+    names: Names,
+}
+
+/// File of a stream with one item in each line.
+#[derive(Clone, Copy)]
+pub(crate) enum List {
+    Messages,
+    /// The open messages of its consumers.
+    Unfinished,
+}
+
+/// Directory with one file for each key or object.
+pub(crate) struct Values {
+    folder: Folder,
+    names: Names,
+}
+
+/// Directory with the facts of each object.
+pub(crate) struct AllFacts(Values);
+
+impl Layout {
+    /// Makes the directory, or adds to an export of the same store. The result keeps other exports out.
+    pub(crate) fn begin(directory: &Path, source: String, streams: Vec<String>) -> Result<Self> {
+        let name = directory.display();
+        let opened = glocal_files::make_secret_directories(directory).and_then(|()| Folder::open(directory));
+        let root = opened.map_err(ArchiveError::writing(directory))?;
+        if !root.lock() {
+            return Err(unusable(format!("another export writes to '{name}'"), "wait for its end"));
+        }
+        let is_empty = root.names()?.next().is_none();
+        let earlier = if is_empty {
+            None
+        } else {
+            let other_files = |_| unusable(format!("'{name}' has other files than an export"), NEW_DIRECTORY);
+            Some(Self::open(directory).map_err(other_files)?)
+        };
+
+        let mut contents = Contents { format: VERSION, source, streams, ignores_case: root.ignores_case()? };
+        if let Some(earlier) = earlier {
+            if earlier.contents.source != contents.source {
+                return Err(unusable(format!("'{name}' has an export of {}", earlier.contents.source), NEW_DIRECTORY));
+            }
+            if earlier.has_nameless_bucket() || (contents.ignores_case && !earlier.contents.ignores_case) {
+                return Err(unusable(format!("two names may share a file in '{name}'"), NEW_DIRECTORY));
+            }
+            contents.ignores_case = earlier.contents.ignores_case;
+            let finished = earlier.contents.streams.iter().filter(|stream| earlier.finished(stream).is_ok());
+            contents.streams.extend(finished.cloned());
+        }
+        contents.streams.sort_unstable();
+        contents.streams.dedup();
+        json::write(&root, CONTENTS, &contents)?;
+        Ok(Self { root, contents })
+    }
+
+    pub(crate) fn open(directory: &Path) -> Result<Self> {
+        let file = directory.join(CONTENTS);
+        let hint =
+            "name the directory that 'glocal export' has written; an operator's export needs 'glocal stream import'";
+        let missing = || unusable(format!("'{}' does not exist", file.display()), hint);
+        let root = Folder::open(directory).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory => missing(),
+            _ => ArchiveError::reading(directory)(error),
+        })?;
+        let found: Value = json::read(&root, CONTENTS)?.ok_or_else(missing)?;
+        let version = found.get("format").and_then(Value::as_u64).unwrap_or(format::FIRST);
+        format::check(version, VERSION)
+            .map_err(|newer| unusable(format!("'{}' {newer}", file.display()), format::UPGRADE_HINT))?;
+        let contents: Contents = serde_json::from_value(found).map_err(|error| ArchiveError::damaged(&file, error))?;
+        // A name becomes a part of the subjects of requests.
+        if let Some(position) = contents.streams.iter().position(|name| !is_name(name)) {
+            return Err(ArchiveError::damaged(&file, format!("its stream number {} has no valid name", position + 1)));
+        }
+        Ok(Self { root, contents })
+    }
+
+    pub(crate) fn has_nameless_bucket(&self) -> bool {
+        self.contents.format == format::FIRST && self.contents.streams.iter().any(|name| name == NAMELESS_BUCKET)
+    }
+
+    pub(crate) const fn names(&self) -> Names {
+        Names { ignores_case: self.contents.ignores_case }
+    }
+
+    /// Returns the files of a stream, and makes their directory.
+    pub(crate) fn make_files(&self, stream: &str) -> Result<Files> {
+        let (kind, name) = Kind::of(stream);
+        Ok(self.files_in(self.root.make_folder(kind.folder())?, name))
+    }
+
+    /// Returns the files and the description of a stream whose export is complete.
+    pub(crate) fn finished(&self, stream: &str) -> Result<(Files, Description)> {
+        let is_nameless = stream == NAMELESS_BUCKET && self.has_nameless_bucket();
+        let (kind, name) = if is_nameless { (Kind::Keys, "") } else { Kind::of(stream) };
+        let hint = "nothing was changed; run 'glocal export' again, or choose others with --stream and --bucket";
+        let incomplete = || unusable(format!("the export of {stream} is not complete"), hint);
+        let files = self.files_in(self.root.folder(kind.folder())?.ok_or_else(incomplete)?, name);
+        let description =
+            files.description()?.filter(|description| description.count.is_some()).ok_or_else(incomplete)?;
+        if description.config.get("name").and_then(Value::as_str) != Some(stream) {
+            return Err(ArchiveError::damaged(&files.path(".json"), "it has another stream"));
+        }
+        Ok((files, description))
+    }
+
+    fn files_in(&self, folder: Folder, name: &str) -> Files {
+        Files { folder, stem: self.names().of(name), names: self.names() }
+    }
+}
+
+impl List {
+    const fn suffix(self) -> &'static str {
+        match self {
+            Self::Messages => ".jsonl",
+            Self::Unfinished => ".open.jsonl",
+        }
+    }
+}
+
+impl Files {
+    /// Returns the names of the two files that an import of a bucket of keys cannot do without.
+    pub(crate) fn main_names(names: Names, bucket: &str) -> [String; 2] {
+        [".json", List::Messages.suffix()].map(|suffix| names.of(bucket) + suffix)
+    }
+
+    pub(crate) fn description(&self) -> Result<Option<Description>> {
+        let Some(description) = json::read::<Description>(&self.folder, &self.name(".json"))? else { return Ok(None) };
+        // An import copies these values several times.
+        let is_large = |value: &Value| value.to_string().len() > EXPORT_CONFIG_BYTES_MAX;
+        let of_consumers = description
+            .consumers
+            .iter()
+            .flat_map(|one| one.place.iter().map(|place| &place.position).chain([&one.config]));
+        if of_consumers.chain([&description.config, &description.state]).any(is_large) {
+            let flaw = format!("it has settings of more than {EXPORT_CONFIG_BYTES_MAX} bytes");
+            return Err(ArchiveError::damaged(&self.path(".json"), flaw));
+        }
+        Ok(Some(description))
+    }
+
+    pub(crate) fn write_description(&self, description: &Description) -> Result<()> {
+        json::write(&self.folder, &self.name(".json"), description)
+    }
+
+    pub(crate) fn read(&self, list: List) -> Result<Opened> {
+        self.folder.read(&self.name(list.suffix()))?.ok_or_else(|| missing(&self.path(list.suffix())))
+    }
+
+    pub(crate) fn append(&self, list: List) -> Result<Opened> {
+        self.folder.append(&self.name(list.suffix()))
+    }
+
+    pub(crate) fn remove(&self, list: List) -> Result<()> {
+        self.folder.remove(&self.name(list.suffix()))
+    }
+
+    /// Returns `None` if the directory is missing. Archivers and git drop an empty one.
+    pub(crate) fn values(&self) -> Result<Option<Values>> {
+        Ok(self.folder.folder(&self.stem)?.map(|folder| Values { folder, names: self.names }))
+    }
+
+    pub(crate) fn make_values(&self) -> Result<Values> {
+        Ok(Values { folder: self.folder.make_folder(&self.stem)?, names: self.names })
+    }
+
+    /// Returns `None` if the directory is missing.
+    pub(crate) fn facts(&self) -> Result<Option<AllFacts>> {
+        Ok(self.folder.folder(&self.name(".facts"))?.map(|folder| AllFacts(Values { folder, names: self.names })))
+    }
+
+    pub(crate) fn make_facts(&self) -> Result<AllFacts> {
+        Ok(AllFacts(Values { folder: self.folder.make_folder(&self.name(".facts"))?, names: self.names }))
+    }
+
+    /// Returns the path of a file with this suffix, for errors.
+    pub(crate) fn path(&self, suffix: &str) -> PathBuf {
+        self.folder.path_of(&self.name(suffix))
+    }
+
+    fn name(&self, suffix: &str) -> String {
+        format!("{}{suffix}", self.stem)
+    }
+}
+
+impl Values {
+    pub(crate) fn read(&self, name: &str) -> Result<Opened> {
+        let name = self.names.of(name);
+        self.folder.read(&name)?.ok_or_else(|| missing(&self.folder.path_of(&name)))
+    }
+
+    /// Begins a file that needs [`Self::sync`].
+    pub(crate) fn create(&self, name: &str) -> Result<Opened> {
+        self.folder.create(&self.names.of(name))
+    }
+
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.folder.sync_files()
+    }
+
+    /// Begins a file that needs [`Self::finish`].
+    pub(crate) fn draft(&self, name: &str) -> Result<Opened> {
+        self.folder.draft(&self.names.of(name))
+    }
+
+    pub(crate) fn finish(&self, draft: &Opened, name: &str) -> Result<()> {
+        self.folder.finish(draft, &self.names.of(name))
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> Result<()> {
+        self.folder.remove(&self.names.of(name))
+    }
+}
+
+impl AllFacts {
+    pub(crate) fn of(&self, name: &str) -> Result<Option<Facts>> {
+        json::read(&self.0.folder, &(self.0.names.of(name) + ".json"))
+    }
+
+    pub(crate) fn write(&self, facts: &Facts) -> Result<()> {
+        json::write(&self.0.folder, &(self.0.names.of(&facts.name) + ".json"), facts)
+    }
+
+    /// Returns the facts of all objects, in no order.
+    pub(crate) fn all(&self) -> Result<impl Iterator<Item = Result<Facts>> + '_> {
+        let folder = &self.0.folder;
+        let read = |name: String| json::read(folder, &name)?.ok_or_else(|| missing(&folder.path_of(&name)));
+        Ok(folder.names()?.map(move |name| name.and_then(read)))
+    }
+}
+
+const fn unusable(cause: String, hint: &'static str) -> ArchiveError {
+    ArchiveError::Directory { cause, hint }
+}
+
+pub(crate) fn missing(path: &Path) -> ArchiveError {
+    ArchiveError::damaged(path, "it is missing")
+}

@@ -1,0 +1,88 @@
+//! The names of the files of an export. Each name of a stream, key or object has its own, on the disk that they are written to.
+
+use std::fmt::Write as _;
+
+use glocal_core::text::hex;
+
+/// Length from which a file's name is cut, in bytes. File systems allow 255, and suffixes need some.
+const NAME_BYTES: usize = 160;
+
+/// Kind of a stream, by its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// No bucket.
+    Stream,
+    /// A bucket of keys.
+    Keys,
+    /// A bucket of objects.
+    Objects,
+}
+
+impl Kind {
+    /// Returns the kind of a stream, and the name that users know.
+    #[must_use]
+    pub fn of(stream: &str) -> (Self, &str) {
+        let bucket =
+            |prefix, kind| stream.strip_prefix(prefix).filter(|name: &&str| !name.is_empty()).map(|name| (kind, name));
+        bucket("KV_", Self::Keys).or_else(|| bucket("OBJ_", Self::Objects)).unwrap_or((Self::Stream, stream))
+    }
+
+    pub(crate) const fn folder(self) -> &'static str {
+        match self {
+            Self::Stream => "streams",
+            Self::Keys => "keys",
+            Self::Objects => "objects",
+        }
+    }
+}
+
+/// Rule for the names of files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Names {
+    /// True for a disk that takes `Pump` and `pump` for one file. Such disks may also drop a final dot.
+    pub(crate) ignores_case: bool,
+}
+
+impl Names {
+    /// Returns the name of a file that stays in its directory, and is not hidden. Other bytes than letters, digits and `-_=.` become `%XX`.
+    pub(crate) fn of(self, name: &str) -> String {
+        let mut text = String::new();
+        for (index, byte) in name.bytes().enumerate() {
+            let is_plain = match byte {
+                b'.' => index > 0 && !(self.ignores_case && index + 1 == name.len()),
+                b'A'..=b'Z' => !self.ignores_case,
+                _ => byte.is_ascii_alphanumeric() || b"-_=".contains(&byte),
+            };
+            if is_plain {
+                text.push(byte.into());
+            } else {
+                let _ = write!(text, "%{byte:02X}");
+            }
+        }
+        if text.len() > NAME_BYTES {
+            text.truncate(NAME_BYTES - 40);
+            text = format!("{text}~{}", hex(glocal_pki::sha256(name.as_bytes()).get(..16).unwrap_or_default()));
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_leaves_its_directory_or_takes_the_file_of_another() {
+        let file = |name: &str| Names { ignores_case: false }.of(name);
+        assert_eq!(["A.b", "../x", "..", "a%2Fb", "ü"].map(file), ["A.b", "%2E.%2Fx", "%2E.", "a%252Fb", "%C3%BC"]);
+        let [one, other] = ["1", "2"].map(|end| file(&("x".repeat(300) + end)));
+        assert!(one != other && one.len() <= NAME_BYTES);
+        assert_eq!(["KV_", "KV_a"].map(Kind::of), [(Kind::Stream, "KV_"), (Kind::Keys, "a")]);
+    }
+
+    #[test]
+    fn names_stay_apart_on_a_disk_that_ignores_case() {
+        let files = ["Pump", "pump", "pump."].map(|name| Names { ignores_case: true }.of(name));
+        assert_eq!(files, ["%50ump", "pump", "pump%2E"]);
+    }
+}

@@ -1,0 +1,48 @@
+//! The folder with the key and the certificate of one client.
+
+use std::path::Path;
+
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_core::text::hex;
+use glocal_files::PUBLIC;
+
+use crate::Chain;
+
+/// File with its private key.
+pub const KEY: &str = "agent.key";
+/// File with its certificate, and the CA of that.
+pub const CERTIFICATE: &str = "agent.pem";
+/// File with the roots of the fabric.
+pub const ROOT: &str = "root.pem";
+/// File with the id of a key that was no administrator's when the controller was last asked. With it, `glocal proxy` need not ask.
+pub const MARK: &str = ".device";
+
+/// Returns the options with which the device in a folder connects.
+#[must_use]
+pub fn device_options(folder: &Path) -> ConnectOptions {
+    let file = |name| PemSource::File(folder.join(name));
+    ConnectOptions::new(Vec::new(), file(ROOT)).identity(file(CERTIFICATE), file(KEY))
+}
+
+/// Returns the text of [`MARK`] for a certificate.
+#[must_use]
+pub fn mark_of(chain: &Chain) -> String {
+    chain.key().map(|key| hex(&key.0)).unwrap_or_default() + "\n"
+}
+
+/// Returns true if the certificate in a folder is known to be no administrator's.
+#[must_use]
+pub fn is_marked_as_device(folder: &Path, chain: &Chain) -> bool {
+    std::fs::read_to_string(folder.join(MARK)).is_ok_and(|mark| mark == mark_of(chain))
+}
+
+/// Notes that a certificate is no administrator's. `None` removes the note.
+///
+/// # Errors
+/// The error of the file system.
+pub fn mark_as_device(folder: &Path, chain: Option<&Chain>) -> std::io::Result<()> {
+    match chain {
+        Some(chain) => glocal_files::replace(&folder.join(MARK), mark_of(chain).as_bytes(), PUBLIC),
+        None => glocal_files::remove(&folder.join(MARK)),
+    }
+}

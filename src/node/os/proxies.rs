@@ -1,0 +1,109 @@
+//! The *records* that each `glocal proxy` for MQTT keeps beside its broker. The broker's status has their problems, and its backup
+//! their files.
+//!
+//! A proxy talks to strangers, so its record is not trusted. It holds the lock of a second file while it runs.
+
+use std::fs::{File, TryLockError};
+use std::io::Read as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use glocal_core::limits::{PROXY_RECORD_BYTES_MAX, PROXY_RECORDS_MAX};
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+/// Directory of the records, in `state_dir`.
+pub const DIRECTORY: &str = "proxies";
+/// The `state_dir` of the package's broker.
+pub const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
+/// Directory of the package's proxies, which cannot reach that one. It has their records.
+pub const SERVICE_PROXY_DIRECTORY: &str = "/var/lib/glocal-proxy";
+
+/// The file `NAME.json`. Relative paths begin at its directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The proxy's arguments, without those for the following files.
+    pub options: Vec<String>,
+    /// File of logins.
+    pub logins: PathBuf,
+    /// Directory with the folders of devices.
+    pub devices: PathBuf,
+    /// Certificate and key of the ports with TLS.
+    pub tls: Option<(PathBuf, PathBuf)>,
+    /// Its present problems.
+    pub problems: Vec<Trouble>,
+}
+
+/// Problem of a proxy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trouble {
+    /// True if it keeps all devices of a port out.
+    pub is_critical: bool,
+    /// The cause, and the next step.
+    pub text: String,
+}
+
+/// A record in a directory.
+#[derive(Debug)]
+pub struct Found {
+    /// Name of the proxy, after its first port.
+    pub name: String,
+    /// The file.
+    pub file: PathBuf,
+    /// `None` if it cannot be read.
+    pub record: Option<Record>,
+}
+
+impl Found {
+    /// Returns true if its proxy runs.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        open(&lock_of(&self.file)).is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+}
+
+/// Returns the file that the proxy of a record locks.
+#[must_use]
+pub fn lock_of(record: &Path) -> PathBuf {
+    record.with_extension("lock")
+}
+
+/// Returns the records of all proxies of the broker with this `state_dir`.
+#[must_use]
+pub fn of_broker(state_dir: &Path) -> Vec<Found> {
+    let mut all = below(state_dir);
+    if state_dir == Path::new(SERVICE_DIRECTORY) {
+        all.extend(below(Path::new(SERVICE_PROXY_DIRECTORY)));
+    }
+    all
+}
+
+/// Returns the records in [`DIRECTORY`] of a directory, by their names.
+#[must_use]
+pub fn below(directory: &Path) -> Vec<Found> {
+    let entries = directory.join(DIRECTORY).read_dir().into_iter().flatten().flatten();
+    let find = |file: PathBuf| {
+        let name = file.file_name()?.to_str()?.strip_suffix(".json").filter(|name| is_name(name))?.to_owned();
+        Some(Found { name, record: read(&file), file })
+    };
+    // Each has a lock, and perhaps restored files.
+    let mut all: Vec<_> = entries.take(3 * PROXY_RECORDS_MAX).filter_map(|entry| find(entry.path())).collect();
+    all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    all
+}
+
+fn is_name(name: &str) -> bool {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
+    is_plain && !name.is_empty() && !name.starts_with('.')
+}
+
+fn read(file: &Path) -> Option<Record> {
+    let mut text = String::new();
+    open(file)?.take(PROXY_RECORD_BYTES_MAX).read_to_string(&mut text).ok()?;
+    serde_json::from_str(&text).ok()
+}
+
+/// Opens a file without following a link, and without waiting for a pipe.
+fn open(file: &Path) -> Option<File> {
+    File::options().read(true).custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed()).open(file).ok()
+}

@@ -1,0 +1,19 @@
+//! Ports for programs that cannot use a certificate: [`nats`] for one client of NATS, and [`mqtt`] for devices with passwords. Each
+//! connection gets a session of its own at a broker, and the proxy passes its bytes on unchanged.
+//!
+//! The crate is internal to Glocal, and its API may change in any release.
+
+mod error;
+pub mod mqtt;
+pub mod nats;
+pub mod passwords;
+
+use std::time::Duration;
+
+pub use error::ProxyError;
+
+/// Shows a line of a kind, `note` or `warning`, to the operator. The line can have text of a stranger.
+pub type Tell = fn(&str, &str);
+
+/// Pause after a failed accept, which is mostly a lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

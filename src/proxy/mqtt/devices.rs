@@ -1,0 +1,214 @@
+//! The folders of `glocal enrol` with which the proxy connects. It reads them at each dial, and renews one certificate at a time.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use glocal_client::{Address, ConnectOptions};
+use glocal_core::time::UnixTime;
+use glocal_enroll::folder::{CERTIFICATE, KEY, device_options, is_marked_as_device, mark_as_device};
+use glocal_enroll::{Chain, Controller, EnrollError, Renewal, api, renew_if_due, renew_if_needed};
+use glocal_fabric::apply::now;
+use glocal_fabric::words::some;
+use glocal_node::os::proxies::Trouble;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::logins::Logins;
+use super::report::Report;
+use super::warning;
+use crate::ProxyError;
+use crate::error::explain;
+use crate::passwords::folder_of;
+
+/// Longest wait for the controller while a device or the start waits.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// File with the broker that the controller has named, for a start in a cut.
+pub const BROKER: &str = ".broker";
+/// Pause between two rounds of renewals, and the shortest one after a refused certificate.
+const ROUND: Duration = Duration::from_secs(3_600);
+const EARLY_ROUND: Duration = Duration::from_secs(30);
+
+pub(super) struct Devices {
+    directory: PathBuf,
+    logins: Arc<Logins>,
+    report: Arc<Report>,
+    /// Asks for an early round.
+    pub(super) refused: Notify,
+    /// The first failure of the last round of renewals.
+    failed_renewal: Mutex<Option<String>>,
+}
+
+/// Reason why a login's folder is not used.
+pub(super) enum Unusable {
+    Lasting(String),
+    Unchecked(String),
+}
+
+impl Devices {
+    pub(super) fn open(directory: PathBuf, logins: Arc<Logins>, report: Arc<Report>) -> Result<Self, ProxyError> {
+        directory.read_dir().map_err(ProxyError::of_file(&directory))?;
+        if directory.join(KEY).exists() {
+            return Err(ProxyError::OneDevice(directory));
+        }
+        let devices = Self { directory, logins, report, refused: Notify::new(), failed_renewal: Mutex::default() };
+        devices.lacking().iter().for_each(|text| devices.warn(text));
+        Ok(devices)
+    }
+
+    pub(super) fn troubles(&self) -> Vec<Trouble> {
+        let first_expiry = Some(UnixTime(self.report.first_expiry.load(Ordering::Relaxed))).filter(|end| end.0 > 0);
+        let ended = first_expiry.filter(|end| *end < now());
+        let ended = ended.map(|end| format!("the certificate of a login has ended at {end}; run 'glocal enrol' again"));
+        [self.lacking(), self.failed_renewal.lock().clone(), ended].into_iter().flatten().map(warning).collect()
+    }
+
+    /// Names the logins without a folder.
+    fn lacking(&self) -> Option<String> {
+        let all = self.logins.all();
+        let names = some(all.iter().map(|login| &login.name).filter(|name| !self.folder(name).join(KEY).exists()));
+        let advice = "for a name that no client can have, enrol another, and link its folder with 'ln -s'";
+        (!names.is_empty())
+            .then(|| format!("these logins are refused until 'glocal enrol' has made their folders: {names}; {advice}"))
+    }
+
+    fn warn(&self, text: &str) {
+        (self.report.tell)("warning", text);
+    }
+
+    fn folder(&self, name: &str) -> PathBuf {
+        self.directory.join(folder_of(name))
+    }
+
+    fn options(&self, name: &str) -> ConnectOptions {
+        device_options(&self.folder(name))
+    }
+
+    /// Returns the files of a login, unless they are known to be an administrator's. A broker since 0.9.0 checks that, too.
+    pub(super) async fn credentials(&self, name: &str) -> Result<ConnectOptions, Unusable> {
+        let options = self.options(name);
+        let folder = self.folder(name);
+        if ![CERTIFICATE, KEY].iter().all(|file| folder.join(file).exists()) {
+            return Err(Unusable::Lasting(format!(
+                "'{}' lacks its certificate or key; run 'glocal enrol'",
+                folder.display()
+            )));
+        }
+        let chain = Chain::of(&options).map_err(|error| Unusable::Lasting(explain(&error)))?;
+        // No controller knows the clients of a tenant's own CA.
+        if chain.controller().is_some() && !is_marked_as_device(&folder, &chain) {
+            self.check_rights(name, &chain).await?;
+        }
+        Ok(options)
+    }
+
+    /// Makes a request that the controller answers only for administrators.
+    async fn check_rights(&self, name: &str, chain: &Chain) -> Result<(), Unusable> {
+        let ask = async { Controller::of(&self.options(name))?.get::<serde_json::Value>(api::TOKENS).await };
+        let answer = tokio::time::timeout(PATIENCE, ask).await;
+        let is_device = match answer {
+            Ok(Ok(_)) => false,
+            Ok(Err(EnrollError::Refused(_))) => true,
+            Ok(Err(error)) => return Err(Unusable::Unchecked(format!("its rights were never checked: {error}"))),
+            Err(_) => {
+                return Err(Unusable::Unchecked("its rights were never checked: the controller is silent".to_owned()));
+            }
+        };
+        // In a read-only folder, each dial asks again.
+        let _ = mark_as_device(&self.folder(name), is_device.then_some(chain));
+        let refusal = || {
+            Unusable::Lasting("its certificate is an administrator's; enrol the device under another name".to_owned())
+        };
+        is_device.then_some(()).ok_or_else(refusal)
+    }
+
+    /// Returns the only MQTT port of the devices' region.
+    pub(super) async fn find_broker(&self) -> Result<Address, ProxyError> {
+        let file = self.directory.join(BROKER);
+        let ports = match self.ask_for_brokers().await {
+            Ok(ports) => ports,
+            Err(cause) => {
+                let known = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
+                return known.ok_or(ProxyError::NoBroker(cause));
+            }
+        };
+        let [port] = ports.as_slice() else {
+            let found = if ports.is_empty() { "none".to_owned() } else { ports.join(", ") };
+            return Err(ProxyError::NoBroker(format!(
+                "the devices' region needs one broker with an mqtt_port, and has {found}"
+            )));
+        };
+        if let Err(error) = glocal_files::replace(&file, port.as_bytes(), glocal_files::PUBLIC) {
+            self.warn(&format!("{}: {error}; a start without the controller needs --broker", file.display()));
+        }
+        port.parse().map_err(|error| ProxyError::NoBroker(explain(&error)))
+    }
+
+    /// Returns the MQTT ports of the devices' region, or the reason why they are not known.
+    async fn ask_for_brokers(&self) -> Result<Vec<String>, String> {
+        let mut failure = "no login has a folder".to_owned();
+        for login in self.logins.all().iter() {
+            let Ok(controller) = Controller::of(&self.options(&login.name)) else { continue };
+            match tokio::time::timeout(PATIENCE, controller.brokers()).await {
+                Ok(Ok(brokers)) => return Ok(brokers.mqtt),
+                Ok(Err(error @ EnrollError::Refused(_))) => failure = explain(&error),
+                Ok(Err(error)) => return Err(explain(&error)),
+                Err(_) => return Err("the controller does not answer".to_owned()),
+            }
+        }
+        Err(failure)
+    }
+
+    pub(super) async fn keep_renewed(self: Arc<Self>) {
+        loop {
+            let is_complete = self.renew_all().await;
+            tokio::time::sleep(EARLY_ROUND).await;
+            let pause = if is_complete { ROUND } else { ROUND / 12 };
+            let _ = tokio::time::timeout(pause, self.refused.notified()).await;
+        }
+    }
+
+    /// Returns false if the controller has not answered.
+    async fn renew_all(&self) -> bool {
+        // One call tells for all folders with the same CA and roots that there was no rekey.
+        let mut current = BTreeSet::new();
+        let mut ends = Vec::new();
+        let mut has_controller = true;
+        let mut failure = None;
+        for login in self.logins.all().iter() {
+            tokio::task::yield_now().await;
+            let options = self.options(&login.name);
+            let Some(before) = trust_of(&options) else { continue };
+            let result = match (has_controller, current.contains(&before)) {
+                (false, _) => Ok(Renewal::NotRenewable),
+                (true, true) => renew_if_due(&options).await,
+                (true, false) => renew_if_needed(&options).await,
+            };
+            match result {
+                // The plan may have made this name an administrator since the last check.
+                Ok(Renewal::Renewed(chain)) => drop(self.check_rights(&login.name, &chain).await),
+                Ok(Renewal::NotDue(_)) => current.extend(trust_of(&options)),
+                Ok(Renewal::NotRenewable | Renewal::Waiting(_)) => {}
+                Err(error) => {
+                    has_controller = !error.is_transient();
+                    self.report.failed_renewals.fetch_add(1, Ordering::Relaxed);
+                    let text = format!("the certificate of {} was not renewed: {error}", login.name);
+                    self.warn(&text);
+                    failure.get_or_insert(text);
+                }
+            }
+            ends.extend(Chain::of(&options).ok().map(|chain| chain.ends().0));
+        }
+        self.report.first_expiry.store(ends.into_iter().min().unwrap_or(0), Ordering::Relaxed);
+        *self.failed_renewal.lock() = failure;
+        has_controller
+    }
+}
+
+/// Returns the CAs and the roots in a folder.
+fn trust_of(options: &ConnectOptions) -> Option<Vec<Vec<u8>>> {
+    let authorities = Chain::of(options).ok()?.certificates().into_iter().skip(1);
+    Some(authorities.chain(options.root_certificates().ok()?).map(|der| der.to_vec()).collect())
+}

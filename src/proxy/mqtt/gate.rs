@@ -1,0 +1,250 @@
+//! Takes new connections, from the accept to the check of the password.
+//!
+//! All this work, which strangers can cause, runs on one thread. So a flood takes at most one core, and no time of the threads that relay.
+//! A connection holds a place in a pool of handshakes meanwhile, in which the network with most places gives way.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use glocal_core::limits::{MQTT_HANDSHAKE_MS_MAX, PROXY_DEVICE_GREETINGS_MAX};
+use glocal_core::text::printable;
+use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_node::net::websocket::{self, Caller, Frames, Service};
+use glocal_node::os::clock::Clock;
+use glocal_wire::mqtt::{Code, split_login, version_of};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{LocalSet, spawn_local};
+use tokio_util::sync::CancellationToken;
+
+use super::logins::{Logins, Proof};
+use super::origins;
+use super::relay::{Device, Relay, Stream, turn_away};
+use super::report::{Reason, Report};
+use super::server_certificate::ServerCertificate;
+use crate::ACCEPT_PAUSE;
+
+const MQTT: Service = Service { name: "MQTT", subprotocols: &["mqtt", "mqttv3.1"] };
+/// Delay of the answer to a wrong password. A client that guesses keeps its places meanwhile, so it is the one that gives way.
+const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(500);
+/// Size of the unsent records of one connection, in bytes.
+const TLS_BUFFER_BYTES: usize = 16 * 1024;
+
+/// Kind of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// MQTT without TLS.
+    Plain,
+    /// MQTT with TLS.
+    Tls,
+    /// MQTT over WebSocket without TLS.
+    Ws,
+    /// MQTT over WebSocket with TLS.
+    Wss,
+}
+
+impl Port {
+    /// Returns true if it needs a certificate.
+    #[must_use]
+    pub const fn has_tls(self) -> bool {
+        matches!(self, Self::Tls | Self::Wss)
+    }
+
+    /// Returns true if web pages can reach it.
+    #[must_use]
+    pub const fn is_websocket(self) -> bool {
+        matches!(self, Self::Ws | Self::Wss)
+    }
+
+    /// Returns the scheme of its URL.
+    #[must_use]
+    pub const fn scheme(self) -> &'static str {
+        match self {
+            Self::Plain => "mqtt",
+            Self::Tls => "mqtts",
+            Self::Ws => "ws",
+            Self::Wss => "wss",
+        }
+    }
+
+    /// Returns the protocol of a connection that begins with this byte, if it is not the port's.
+    fn misfit(self, first: u8) -> Option<&'static str> {
+        match first {
+            0x16 if !self.has_tls() => Some("TLS"),
+            b'G' if self != Self::Ws => Some("HTTP or WebSocket without TLS"),
+            0x10 if self != Self::Plain => Some("MQTT without TLS and WebSocket"),
+            _ => None,
+        }
+    }
+}
+
+pub(super) struct Gate {
+    pub(super) logins: Arc<Logins>,
+    pub(super) certificate: Option<Arc<ServerCertificate>>,
+    pub(super) origins: Vec<String>,
+    pub(super) relay: Arc<Relay>,
+    pub(super) report: Arc<Report>,
+}
+
+/// The thread of the gate. It must end before its runtime, whose timers it uses, so dropping this waits for it.
+pub(super) struct Running {
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Gate {
+    /// Starts the thread. Its sockets and timers belong to the caller's runtime, which gets the admitted devices.
+    pub(super) fn open(self, listeners: Vec<(Port, TcpListener)>) -> io::Result<Running> {
+        let runtime = tokio::runtime::Handle::current();
+        let stop = CancellationToken::new();
+        let stopped = stop.clone().cancelled_owned();
+        let serve = move || {
+            let (gate, tasks, places) = (Rc::new(self), LocalSet::new(), Handshakes::new(Clock::start()));
+            for (port, listener) in listeners {
+                tasks.spawn_local(Rc::clone(&gate).accept(port, listener, places.clone()));
+            }
+            runtime.block_on(tasks.run_until(stopped));
+        };
+        Ok(Running { stop, thread: Some(std::thread::Builder::new().name("logins".to_owned()).spawn(serve)?) })
+    }
+
+    async fn accept(self: Rc<Self>, port: Port, listener: TcpListener, places: Handshakes) {
+        loop {
+            let Ok((stream, remote)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            match places.enter(remote, PROXY_DEVICE_GREETINGS_MAX).await {
+                Some(place) => drop(spawn_local(Rc::clone(&self).greet(port, stream, place))),
+                None => self.report.refuse(Reason::Full, remote, "too many logins of its network are under way"),
+            }
+            // The connections that have a place go first, so a burst waits in the listener's backlog.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn greet(self: Rc<Self>, port: Port, stream: TcpStream, place: Box<HandshakeSlot>) {
+        let remote = place.remote();
+        let mut is_answered = false;
+        let greeting = async {
+            let Some(stream) = self.wrap(port, stream, &place).await? else { return Ok(None) };
+            self.log_in(stream, remote, &mut is_answered).await
+        };
+        let greeting = Box::pin(greeting);
+        let result: Result<io::Result<_>, _> = place.step(Duration::from_millis(MQTT_HANDSHAKE_MS_MAX), greeting).await;
+        match result {
+            Ok(Ok(Some((device, proof)))) => drop(tokio::spawn(Arc::clone(&self.relay).serve(device, proof))),
+            Ok(Ok(None)) => {}
+            _ if is_answered => {}
+            Ok(Err(error)) => self.report.refuse(Reason::Protocol, remote, &error.to_string()),
+            Err(unfinished) => self.report.refuse(Reason::Silent, remote, &format!("no CONNECT: {unfinished}")),
+        }
+    }
+
+    /// Makes the port's handshakes. Returns `None` for a check of health, which sends nothing, and for a refused origin.
+    async fn wrap(&self, port: Port, tcp: TcpStream, place: &HandshakeSlot) -> io::Result<Option<Stream>> {
+        tcp.set_nodelay(true)?;
+        let mut first = [0];
+        if tcp.peek(&mut first).await.unwrap_or(0) == 0 {
+            return Ok(None);
+        }
+        place.on_data();
+        if let Some(other) = port.misfit(first[0]) {
+            return Err(io::Error::other(format!(
+                "the device speaks {other}, but this port is for {}://",
+                port.scheme()
+            )));
+        }
+        let mut stream: Stream = match self.certificate.as_ref().filter(|_| port.has_tls()) {
+            Some(certificate) => {
+                let handshake =
+                    certificate.acceptor().accept_with(tcp, |tls| tls.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
+                Box::new(handshake.await.map_err(|error| io::Error::other(format!("TLS has failed: {error}")))?)
+            }
+            None => Box::new(tcp),
+        };
+        if !port.is_websocket() {
+            return Ok(Some(stream));
+        }
+        let is_foreign = std::cell::Cell::new(false);
+        let admits = |caller: Caller<'_>| {
+            is_foreign.set(!self.admits(caller, place.remote()));
+            !is_foreign.get()
+        };
+        match websocket::accept(&mut stream, MQTT, admits).await {
+            Ok(()) => Ok(Some(Box::new(Frames::binary(stream)))),
+            Err(_) if is_foreign.get() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn admits(&self, caller: Caller<'_>, remote: SocketAddr) -> bool {
+        let Some(foreign) = origins::foreign(caller, &self.origins) else { return true };
+        let shown: String = printable(foreign).chars().take(100).collect();
+        let text = format!("a page of '{shown}' is not listed with --origin; list it, or admit all with --origin '*'");
+        self.report.refuse(Reason::Origin, remote, &text);
+        false
+    }
+
+    /// Reads `CONNECT`, and checks its password. Sets `is_answered` when a refusal is reported.
+    async fn log_in(
+        &self,
+        mut stream: Stream,
+        remote: SocketAddr,
+        is_answered: &mut bool,
+    ) -> io::Result<Option<(Device, Proof)>> {
+        let mut bytes = Vec::new();
+        let (reason, code, text) = loop {
+            bytes.reserve_exact(bytes.len().clamp(256, 16 * 1024));
+            if stream.read_buf(&mut bytes).await? == 0 {
+                return Err(io::Error::other("the device has closed the connection before its CONNECT"));
+            }
+            let sent = match split_login(&bytes) {
+                Err(error) if bytes.starts_with(b"GET ") => {
+                    break (
+                        Reason::Protocol,
+                        error.code(),
+                        "the device speaks WebSocket, which needs --mqtt-wss".to_owned(),
+                    );
+                }
+                Ok(Some(sent)) => sent,
+                Ok(None) => continue,
+                Err(error) => break (Reason::Protocol, error.code(), error.to_string()),
+            };
+            let text = match sent.user.zip(sent.password).map(|(user, password)| self.logins.check(user, password)) {
+                Some(Ok(proof)) => {
+                    return Ok(Some((
+                        Device { stream, remote, version: sent.version, greeting: sent.for_broker },
+                        proof,
+                    )));
+                }
+                Some(Err(Some(name))) => format!("wrong password for {name}"),
+                Some(Err(None)) => "no login has this user name".to_owned(),
+                None => {
+                    "the device has sent no user name, or no password; 'glocal proxy add-login' makes both".to_owned()
+                }
+            };
+            break (Reason::Password, Code::BadUserNameOrPassword, text);
+        };
+        self.report.refuse(reason, remote, &text);
+        *is_answered = true;
+        let version = version_of(&bytes);
+        drop(bytes);
+        if reason == Reason::Password {
+            tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
+        }
+        turn_away(&mut stream, version, code).await;
+        Ok(None)
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps the proxy's record beside its broker up to date.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf, absolute};
+use std::time::Duration;
+
+use glocal_files::{PUBLIC, SECRET_DIRECTORY};
+use glocal_node::os::proxies::{self, DIRECTORY, Record, lock_of};
+
+use super::{Parts, Proxy, Settings};
+use crate::ProxyError;
+
+/// Pause between two looks at the problems.
+const LOOK: Duration = Duration::from_secs(3);
+/// The broker holds the lock for a moment when it looks whether the proxy runs.
+const LOCK_ATTEMPTS: usize = 20;
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) async fn keep(proxy: &Proxy, directory: &Path, options: Vec<String>) -> Result<(), ProxyError> {
+    let address =
+        proxy.ports.first().map(|(_, address)| format!("{}-{}", address.ip(), address.port())).unwrap_or_default();
+    let file = directory.join(DIRECTORY).join(format!("{}.json", address.replace("::", "ip6-").replace(':', ".")));
+    let begin = async {
+        glocal_files::make_directory(&directory.join(DIRECTORY), SECRET_DIRECTORY)?;
+        let lock = lock(&lock_of(&file)).await?;
+        let record = Record { problems: proxy.parts.troubles(), ..record_of(&proxy.settings, options)? };
+        write(&file, &record)?;
+        io::Result::Ok((lock, record))
+    };
+    let (lock, record) = begin.await.map_err(ProxyError::of_file(&file))?;
+    forget_earlier(directory, &record);
+    tokio::spawn(follow(proxy.parts.clone(), file, record, lock));
+    Ok(())
+}
+
+async fn lock(path: &Path) -> io::Result<File> {
+    let lock = File::options().append(true).create(true).open(path)?;
+    for _ in 0..LOCK_ATTEMPTS {
+        if lock.try_lock().is_ok() {
+            return Ok(lock);
+        }
+        tokio::time::sleep(LOCK_PAUSE).await;
+    }
+    Err(io::Error::other("another proxy with this address keeps it"))
+}
+
+fn record_of(settings: &Settings, options: Vec<String>) -> io::Result<Record> {
+    let tls =
+        settings.tls.as_ref().map(|(chain, key)| io::Result::Ok((absolute(chain)?, absolute(key)?))).transpose()?;
+    Ok(Record {
+        options,
+        logins: absolute(&settings.logins)?,
+        devices: absolute(&settings.devices)?,
+        tls,
+        problems: Vec::new(),
+    })
+}
+
+fn write(file: &Path, record: &Record) -> io::Result<()> {
+    glocal_files::replace(file, &serde_json::to_vec_pretty(record)?, PUBLIC)
+}
+
+/// Deletes the records that this proxy has left with other ports.
+fn forget_earlier(directory: &Path, own: &Record) {
+    let is_own =
+        |record: &Record| absolute(directory.join(DIRECTORY).join(&record.logins)).is_ok_and(|path| path == own.logins);
+    for earlier in proxies::below(directory) {
+        if earlier.record.as_ref().is_some_and(is_own) && !earlier.is_running() {
+            let _ = std::fs::remove_file(lock_of(&earlier.file));
+            let _ = std::fs::remove_file(&earlier.file);
+        }
+    }
+}
+
+/// Writes only changes, because sites run on flash. A failed write is repeated at the next look.
+async fn follow(parts: Parts, file: PathBuf, mut written: Record, _lock: File) {
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let (parts, file, earlier) = (parts.clone(), file.clone(), written.clone());
+        let update = move || {
+            let record = Record { problems: parts.troubles(), ..earlier.clone() };
+            (record != earlier && write(&file, &record).is_ok()).then_some(record)
+        };
+        if let Ok(Some(record)) = tokio::task::spawn_blocking(update).await {
+            written = record;
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The certificate of the proxy's TLS ports. It is the operator's, and follows its files, so a renewal needs no restart.
+//!
+//! The devices judge it, so the proxy only checks that it belongs to its key. Mosquitto's manual makes one of X.509 version 1.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_core::access::pem;
+use glocal_core::limits::CONFIG_BYTES_MAX;
+use glocal_core::time::UnixTime;
+use glocal_fabric::apply::now;
+use glocal_fabric::files::read_existing;
+use glocal_fabric::pki;
+use glocal_node::os::proxies::Trouble;
+use glocal_node::trust::tls::proxy_server_config;
+use parking_lot::Mutex;
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::TlsAcceptor;
+
+use super::warning;
+use super::watch::Watch;
+use crate::error::explain;
+use crate::{ProxyError, Tell};
+
+/// Time before its end from which the proxy warns. Automatic renewals come earlier.
+const ENDS_SOON_SECONDS: i64 = 14 * 86_400;
+/// Pause between two such warnings in the log.
+const WARNING_PAUSE: Duration = Duration::from_secs(3_600);
+
+pub(super) struct ServerCertificate {
+    chain: PathBuf,
+    key: PathBuf,
+    pub(super) watch: Watch,
+    in_force: Mutex<Loaded>,
+    /// Reason why the present files are not in force.
+    refusal: Mutex<Option<String>>,
+    tell: Tell,
+}
+
+struct Loaded {
+    acceptor: TlsAcceptor,
+    begins: UnixTime,
+    ends: UnixTime,
+}
+
+impl ServerCertificate {
+    pub(super) fn load(chain: PathBuf, key: PathBuf, tell: Tell) -> Result<Self, ProxyError> {
+        let watch = Watch::new(vec![chain.clone(), key.clone()]);
+        Ok(Self { in_force: Mutex::new(read(&chain, &key)?), refusal: Mutex::default(), chain, key, watch, tell })
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        self.in_force.lock().acceptor.clone()
+    }
+
+    pub(super) fn ends(&self) -> UnixTime {
+        self.in_force.lock().ends
+    }
+
+    pub(super) fn troubles(&self) -> Vec<Trouble> {
+        self.lapse().into_iter().chain(self.refusal.lock().clone().map(warning)).collect()
+    }
+
+    pub(super) async fn follow_files(self: Arc<Self>) {
+        loop {
+            self.lapse().iter().for_each(|trouble| (self.tell)("warning", &trouble.text));
+            if tokio::time::timeout(WARNING_PAUSE, self.watch.changed()).await.is_ok() {
+                self.read_again();
+            }
+        }
+    }
+
+    fn read_again(&self) {
+        *self.refusal.lock() = match read(&self.chain, &self.key) {
+            Ok(loaded) => {
+                *self.in_force.lock() = loaded;
+                (self.tell)("note", &format!("{}: the new certificate is in force", self.chain.display()));
+                None
+            }
+            Err(error) => {
+                let text = format!("{}; the earlier certificate stays in force", explain(&error));
+                (self.tell)("warning", &text);
+                Some(text)
+            }
+        };
+    }
+
+    /// Returns a problem if the certificate is not valid now, or soon will not be.
+    fn lapse(&self) -> Option<Trouble> {
+        let Loaded { begins, ends, .. } = *self.in_force.lock();
+        let now = now();
+        let (is_critical, state) = if now < begins {
+            (true, format!("begins only at {begins}, so devices refuse it; check the clock"))
+        } else if now > ends {
+            (true, format!("has ended at {ends}, so devices refuse it; replace the file"))
+        } else if ends.0 - now.0 < ENDS_SOON_SECONDS {
+            (false, format!("ends at {ends}; replace the file"))
+        } else {
+            return None;
+        };
+        Some(Trouble { is_critical, text: format!("the certificate '{}' {state}", self.chain.display()) })
+    }
+}
+
+fn read(chain_file: &Path, key_file: &Path) -> Result<Loaded, ProxyError> {
+    let mut chain = read_chain(chain_file)?;
+    let key = read_existing(key_file, CONFIG_BYTES_MAX).map_err(ProxyError::of_file(key_file))?;
+    let key = pem::private_key(&key).map_err(ProxyError::of_file(key_file))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(ProxyError::of_file(key_file))?;
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)
+        .map_err(|_| ProxyError::WeakKey(key_file.to_owned()))?;
+
+    let own = |(position, der): (usize, &CertificateDer<'_>)| {
+        let leaf = pki::parse(der)
+            .ok()
+            .filter(|leaf| key.public_key().is_some_and(|public| *public == *leaf.public_key().raw))?;
+        Some((
+            position,
+            UnixTime(leaf.validity().not_before.timestamp()),
+            UnixTime(leaf.validity().not_after.timestamp()),
+        ))
+    };
+    let other_key = || ProxyError::OtherKey { key: key_file.to_owned(), chain: chain_file.to_owned() };
+    let (position, begins, ends) = chain.iter().enumerate().find_map(own).ok_or_else(other_key)?;
+    chain.get_mut(..=position).unwrap_or_default().rotate_right(1);
+    let config = proxy_server_config(CertifiedKey::new(chain, key)).map_err(ProxyError::of_file(chain_file))?;
+    Ok(Loaded { acceptor: TlsAcceptor::from(config), begins, ends })
+}
+
+fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, ProxyError> {
+    let bytes = read_existing(file, CONFIG_BYTES_MAX).map_err(ProxyError::of_file(file))?;
+    if pki::parse(&bytes).is_ok() {
+        return Ok(vec![bytes.into()]);
+    }
+    pki::certificates(&bytes).map_err(ProxyError::of_file(file))
+}

@@ -1,0 +1,50 @@
+//! Notices changes of the files that a running proxy reads.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+const LOOK: Duration = Duration::from_millis(500);
+
+/// Inode, size and time of the last change.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+/// Files, with their state when they were last read.
+pub(super) struct Watch {
+    files: Vec<PathBuf>,
+    known: Mutex<Vec<Stamp>>,
+}
+
+impl Watch {
+    /// Must be called before the files are read.
+    pub(super) fn new(files: Vec<PathBuf>) -> Self {
+        Self { known: Mutex::new(stamps(&files)), files }
+    }
+
+    /// Waits for a change, and then until the files rest. Editors and `mosquitto_passwd` leave a file empty for a moment.
+    pub(super) async fn changed(&self) {
+        let mut last = stamps(&self.files);
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let present = stamps(&self.files);
+            let mut known = self.known.lock();
+            if present == last && present != *known {
+                *known = present;
+                return;
+            }
+            last = present;
+        }
+    }
+
+    /// Makes the present state count as a change.
+    pub(super) fn force(&self) {
+        self.known.lock().clear();
+    }
+}
+
+fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+    let stamp = |file: &PathBuf| file.metadata().ok().map(|of| (of.ino(), of.len(), of.ctime(), of.ctime_nsec()));
+    files.iter().map(stamp).collect()
+}

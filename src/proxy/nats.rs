@@ -1,0 +1,41 @@
+//! The port for NATS programs, which all act as one client.
+//!
+//! When the session of a program ends at its broker, so does its connection. NATS clients then connect again and renew their
+//! subscriptions, and the proxy dials any broker that answers, with the certificate as it is by then.
+
+mod greeting;
+mod relay;
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use glocal_core::limits::PROXY_GREETINGS_MAX;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+
+pub use self::relay::Relay;
+use crate::ACCEPT_PAUSE;
+
+/// Serves the clients of a port.
+pub async fn serve(listener: TcpListener, relay: Arc<Relay>) -> Infallible {
+    // One entry for each client that has not sent `CONNECT`. Dropping an entry evicts its client.
+    let mut places: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                relay.count_refusal(&format!("no connection can be accepted: {error}"));
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        places.retain(|place| !place.is_closed());
+        if places.len() == PROXY_GREETINGS_MAX {
+            places.pop_front();
+        }
+        let (place, eviction) = oneshot::channel();
+        places.push_back(place);
+        tokio::spawn(Arc::clone(&relay).serve(stream, eviction));
+    }
+}

@@ -1,0 +1,111 @@
+//! The exact *place* of a consumer, as an export reads it and an import restores it: its position, and its open messages.
+//!
+//! A lease does not move, because its worker cannot acknowledge at another store. Its message is due there.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::limits::{ACK_PENDING_MAX, DEAD_MESSAGES_MAX, MIGRATION_UNFINISHED_MAX};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Request, time_of};
+use crate::clock::text_of;
+use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId};
+use crate::rows::{Open, Phase};
+
+/// Upper bound for the JSON of one open message, in bytes.
+const UNFINISHED_BYTES: usize = 128;
+
+/// See [`crate::rows::PositionRow`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) looked: u64,
+    delivered: u64,
+    delivery: u64,
+}
+
+/// Open message of a consumer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Unfinished {
+    seq: u64,
+    deliveries: u32,
+    /// True if the consumer has given it up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    dead: bool,
+    /// End of the delay that its worker has asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    until: Option<String>,
+}
+
+impl Keeper {
+    /// Returns the position of a consumer, and one page of its open messages from a sequence on.
+    pub(in crate::keeper) fn place_of(&mut self, id: ConsumerId, from_seq: u64) -> Result<Value, ApiError> {
+        let consumer = self.catalog.consumer(id)?;
+        let describe = |(&seq, open): (&u64, &Open)| Unfinished {
+            seq,
+            deliveries: open.deliveries,
+            dead: open.phase == Phase::Dead,
+            until: if let Phase::Delayed(end) = open.phase { Some(text_of(self.clock.ns_at(end))) } else { None },
+        };
+        let mut open = consumer.open().range(from_seq..);
+        let room = (self.page_bytes() / UNFINISHED_BYTES).clamp(1, MIGRATION_UNFINISHED_MAX);
+        let unfinished: Vec<_> = open.by_ref().take(room).map(describe).collect();
+        let next_seq = open.next().map(|(seq, _)| *seq);
+        let row = consumer.position;
+        let position = Position { looked: row.looked, delivered: row.delivered, delivery: row.delivery };
+        let next_new = consumer.next_new();
+        self.cache.visit(unfinished.len());
+        Ok(json!({ "position": position, "next_new": next_new, "unfinished": unfinished, "next_seq": next_seq }))
+    }
+
+    /// Gives a new consumer the rest of its position. It must begin behind `position.looked`.
+    pub(super) fn continue_from(&mut self, id: ConsumerId, position: Position) -> Result<(), ApiError> {
+        // With acknowledgements, the numbers of deliveries belong to this store.
+        let own_delivery = self.catalog.tenant.delivery;
+        let consumer = self.catalog.consumer_mut(id)?;
+        let is_counted = !consumer.acknowledges() || position.delivery == 0;
+        let row = consumer.position_mut(&mut self.cache);
+        row.delivered = position.delivered.min(row.looked);
+        row.delivery = if is_counted { position.delivery.min(u64::MAX / 2) } else { own_delivery.max(1) };
+        consumer.forget_chosen();
+        Ok(())
+    }
+
+    /// Opens messages at a placed consumer. It leaves out those that the stream lacks, so a repetition changes nothing.
+    pub(super) fn add_unfinished(&mut self, stream: StreamId, request: &Request) -> Result<Progress<Value>, StepError> {
+        let consumer = self.catalog.consumers_of(stream).find(|consumer| consumer.row.config.name == request.name);
+        let consumer = consumer.filter(|consumer| consumer.acknowledges()).ok_or_else(ApiError::bad_request)?;
+        let (id, looked) = (consumer.id, consumer.position.looked);
+        // A consumer has at most so many active, held and dead messages.
+        let open_max = 2 * usize::try_from(ACK_PENDING_MAX).unwrap_or_default() + DEAD_MESSAGES_MAX;
+        let is_within_limits =
+            request.unfinished.len() <= MIGRATION_UNFINISHED_MAX && consumer.open().len() <= open_max;
+        if !is_within_limits || request.unfinished.iter().any(|one| one.seq > looked) {
+            return Err(ApiError::bad_request().into());
+        }
+
+        let done = self.job().done;
+        let Some(unfinished) = request.unfinished.get(done) else { return Ok(Progress::Done(json!({}))) };
+        self.open_unfinished(id, unfinished)?;
+        self.job().done += 1;
+        Ok(Progress::More)
+    }
+
+    fn open_unfinished(&mut self, id: ConsumerId, unfinished: &Unfinished) -> Result<(), StepError> {
+        let Some(entry) = self.entry(id.stream, unfinished.seq)?.cloned() else { return Ok(()) };
+        self.check_open_memory(1)?;
+        let consumer = self.catalog.consumer(id)?;
+        if consumer.open().contains_key(&entry.seq) {
+            return Ok(());
+        }
+        let undelivered = consumer.undelivered(self.catalog.order(&consumer.row.config, &entry.subject));
+        let phase = match time_of(unfinished.until.as_deref())? {
+            _ if unfinished.dead => Phase::Dead,
+            _ if unfinished.deliveries == 0 => undelivered.phase,
+            Some(ns) if ns > self.clock.ns => Phase::Delayed(self.clock.time_at(ns)),
+            _ => Phase::Due,
+        };
+        self.set_open(id, entry.seq, Some(Open { deliveries: unfinished.deliveries, phase, ..undelivered }))?;
+        self.catalog.recount(id);
+        Ok(())
+    }
+}
