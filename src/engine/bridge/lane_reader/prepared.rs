@@ -44,11 +44,20 @@ pub(super) struct CachedRoute {
 
 /// Versions that a cached route is based on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Versions {
+pub(super) struct Versions {
     policy_epoch: u64,
     table_generation: u64,
     /// Version of the edge's tenant sets.
     edge: u64,
+}
+
+/// What the general path has decided for one frame.
+#[derive(Clone, Copy)]
+pub(super) struct Decision<'d> {
+    pub(super) source: &'d FrameSender,
+    pub(super) targets: &'d [Addressed],
+    /// Read before the frame's first check, so that a change during the checks makes the route outdated.
+    pub(super) decided_in: Versions,
 }
 
 impl Value for CachedRoute {}
@@ -56,7 +65,7 @@ impl Value for CachedRoute {}
 /// Cached routes of a lane. The key is the part that all frames of a route have in common.
 pub(super) type RouteCache = Cache<CachedRoute>;
 
-fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
+pub(super) fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
     Versions {
         policy_epoch: incoming.shared.policy_epoch(),
         table_generation: tenant.generation(),
@@ -117,15 +126,18 @@ impl Lane {
         bytes: &[u8],
         frame: &DataFrame<'_>,
         message: &Message<'_>,
-        targets: &[Addressed],
-        source: &FrameSender,
+        decision: Decision<'_>,
     ) {
+        let Decision { source, targets, decided_in } = decision;
         let is_common = !message.redelivered && !message.groups_only && message.reply_token.is_none();
         if !is_common || self.class.is_reliable() || !Prepared::takes(message.payload) {
             return;
         }
-        // Read before the copies are prepared, so that a change in between makes the route outdated.
-        let decided_in = decided_in(incoming, message.tenant);
+        // A dropped target must be counted for each message, which only the general path does.
+        let named = frame.ext.fields().targets.map_or(0, |named| named.iter().count());
+        if targets.len() != named {
+            return;
+        }
         // Each frame of a sealed tenant must be checked.
         if message.tenant.seal().is_on() || message.seal.is_some() {
             return;

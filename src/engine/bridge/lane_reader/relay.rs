@@ -17,6 +17,7 @@ use glocal_wire::data::{DataFrame, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
+use super::prepared::{Decision, decided_in};
 use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn, sealed};
 use crate::deliver::answer;
 use crate::deliver::forward::relay_to;
@@ -137,6 +138,7 @@ impl Lane {
             return Err(BridgeFault::Unexpected("data frame of a client"));
         }
         batch.work.add(WORK_PUBLISH);
+        let decided_in = decided_in(incoming, tenant);
         let counters = tenant.counters().class(self.class);
         let Some(raw) = self.checked_name(frame) else {
             counters.dropped(DropReason::Malformed, 1);
@@ -189,7 +191,8 @@ impl Lane {
             known.last_seq = known.last_seq.max(seq);
         }
         if self.owed.is_none() {
-            self.cache_route(incoming, bytes, frame, &message, &targets, &source);
+            let decision = Decision { source: &source, targets: &targets, decided_in };
+            self.cache_route(incoming, bytes, frame, &message, decision);
         }
         reliable::flush_if_large(&mut turn.arrivals.batch, &incoming.shared, now);
         Ok(())

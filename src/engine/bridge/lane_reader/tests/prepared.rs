@@ -51,6 +51,16 @@ fn a_changed_table_is_matched_again() {
 }
 
 #[test]
+fn a_route_that_has_lost_a_target_is_not_cached() {
+    let (mut node, mut reader) = global(1);
+    arrive(&mut node, &mut reader, &slice(1, Some((Class::Live, "tenantA")), &announce())).unwrap();
+    // The second target lies behind the edge that the frames come from.
+    let frame = |seq| Relayed { reply_token: None, ..relayed(seq, &[(REGION_A, &[]), (REGION_B, &[])]) }.encode();
+    read(&mut reader, 1, &[frame(1), frame(2), frame(3)], &mut Arrivals::default());
+    assert_eq!(drops(&node, "tenantA", DropReason::BadTarget), 3);
+}
+
+#[test]
 fn an_edge_that_was_narrowed_carries_nothing_more() {
     let (mut node, mut client, mut reader) = region_a();
     let mut arrivals = Arrivals::default();
