@@ -44,6 +44,7 @@ mod prepared;
 mod relay;
 mod routed;
 mod sealed;
+mod versions;
 
 use behind::Behind;
 pub use forgotten::Forgotten;

@@ -11,12 +11,12 @@ use glocal_core::mqtt::message::mark_of;
 use glocal_core::name::{Destination, OwnedName};
 use glocal_core::quota::work::Work;
 use glocal_core::table::Withholding;
-use glocal_core::tenant::Tenant;
 use glocal_wire::data::{DataFrame, PlainRelay};
 use glocal_wire::frame::FrameLimits;
 use smallvec::SmallVec;
 
-use super::relay::{Addressed, FrameSender};
+use super::relay::{Addressed, Decision};
+use super::versions::{Versions, decided_in};
 use super::{Incoming, Lane, Turn};
 use crate::deliver::batch::Prepared;
 use crate::deliver::reliable;
@@ -42,36 +42,10 @@ pub(super) struct CachedRoute {
     decided_in: Versions,
 }
 
-/// Versions that a cached route is based on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Versions {
-    policy_epoch: u64,
-    table_generation: u64,
-    /// Version of the edge's tenant sets.
-    edge: u64,
-}
-
-/// What the general path has decided for one frame.
-#[derive(Clone, Copy)]
-pub(super) struct Decision<'d> {
-    pub(super) source: &'d FrameSender,
-    pub(super) targets: &'d [Addressed],
-    /// Read before the frame's first check, so that a change during the checks makes the route outdated.
-    pub(super) decided_in: Versions,
-}
-
 impl Value for CachedRoute {}
 
 /// Cached routes of a lane. The key is the part that all frames of a route have in common.
 pub(super) type RouteCache = Cache<CachedRoute>;
-
-pub(super) fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
-    Versions {
-        policy_epoch: incoming.shared.policy_epoch(),
-        table_generation: tenant.generation(),
-        edge: incoming.edge.version(),
-    }
-}
 
 impl Lane {
     /// Forwards the frame at the front of `bytes` if its route is cached, and returns its length in bytes. Returns

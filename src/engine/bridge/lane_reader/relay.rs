@@ -17,7 +17,7 @@ use glocal_wire::data::{DataFrame, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
-use super::prepared::{Decision, decided_in};
+use super::versions::{Versions, decided_in};
 use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn, sealed};
 use crate::deliver::answer;
 use crate::deliver::forward::relay_to;
@@ -43,6 +43,15 @@ pub(super) struct Addressed {
     pub(super) groups: Vec<QueueGroup>,
     /// Position in the broker's sequence, in a reliable class.
     step: Step,
+}
+
+/// What the general path has decided for one frame.
+#[derive(Clone, Copy)]
+pub(super) struct Decision<'d> {
+    pub(super) source: &'d FrameSender,
+    pub(super) targets: &'d [Addressed],
+    /// Read before the frame's first check, so that a change during the checks makes the route outdated.
+    pub(super) decided_in: Versions,
 }
 
 /// Frame that needs more than one turn.

@@ -1,0 +1,22 @@
+//! Versions of everything that decides the route of a relayed frame. A cached route holds while they stay the same.
+
+use glocal_core::tenant::Tenant;
+
+use super::Incoming;
+
+/// Versions that a cached route is based on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Versions {
+    policy_epoch: u64,
+    table_generation: u64,
+    /// Version of the edge's tenant sets.
+    edge: u64,
+}
+
+pub(super) fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
+    Versions {
+        policy_epoch: incoming.shared.policy_epoch(),
+        table_generation: tenant.generation(),
+        edge: incoming.edge.version(),
+    }
+}
