@@ -199,3 +199,12 @@ flip() {
     byte=$(od -An -tu1 -j "$2" -N 1 "$1")
     printf '%b' "\\$(printf '%03o' $((byte ^ 1)))" | dd of="$1" bs=1 seek="$2" conv=notrunc status=none
 }
+
+# start_readings SITE: runs the script's own 'send_readings SITE' in the background. That function ends when the file SITE.sends is gone.
+start_readings() {
+    touch "$RUN/$1.sends" "$RUN/$1.answered"
+    send_readings "$1" >>"$RUN/$1.answered" 2>/dev/null </dev/null &
+    say "$!" >"$RUN/$1-traffic.sub"
+    disown
+}
+stop_readings() { rm "$RUN/$1.sends" && wait_for 20 not_alive "$RUN/$1-traffic.sub" && rm "$RUN/$1-traffic.sub"; }

@@ -345,14 +345,6 @@ send_readings() {
     done
 }
 
-start_readings() {
-    touch "$RUN/$1.sends" "$RUN/$1.answered"
-    send_readings "$1" >>"$RUN/$1.answered" 2>/dev/null </dev/null &
-    say "$!" >"$RUN/$1-traffic.sub"
-    disown
-}
-
-stop_readings() { rm "$RUN/$1.sends" && wait_for 20 not_alive "$RUN/$1-traffic.sub" && rm "$RUN/$1-traffic.sub"; }
 is_current() { same "$(on hq stream info readings --json | jq -r --arg site "$1" '.sites[] | select(.site == $site) | .state')" current; }
 
 # Each reading of the file 'wanted' is in the table with its site, its sender, and a time between its sending and its acknowledgement.

@@ -43,13 +43,6 @@ send_readings() {
         sleep 0.1
     done
 }
-start_readings() {
-    touch "$RUN/$1.sends" "$RUN/$1.answered"
-    send_readings "$1" >>"$RUN/$1.answered" 2>/dev/null </dev/null &
-    say "$!" >"$RUN/$1-traffic.sub"
-    disown
-}
-stop_readings() { rm "$RUN/$1.sends" && wait_for 20 not_alive "$RUN/$1-traffic.sub" && rm "$RUN/$1-traffic.sub"; }
 
 state_at() { same "$(on hq stream info readings --json | jq -r --arg site "$1" '.sites[] | select(.site == $site) | .state')" "$2"; }
 home_has() { on hq stream get readings --raw | grep -qx "$1"; }

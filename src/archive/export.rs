@@ -30,7 +30,7 @@ pub struct Exporter<'s> {
 pub struct Exported {
     /// Number of its messages, or of its objects.
     pub count: u64,
-    /// Everything of it that an import cannot restore, in words.
+    /// Descriptions of the parts that an import cannot restore.
     pub left_behind: Vec<String>,
 }
 
