@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
 """Measures the figures of docs/PERFORMANCE.md, and writes them into it.
 
-The document names its own commands. Each block of figures has this form, and gets those lines of its command's output that match
-the pattern:
+The document names its own commands. Each block has this form, and the function NAME of tables.py makes the rows of its table from the
+command's output. Several tables can have one command. A block without a table is for a command that writes a page of its own.
 
-    <!-- keep: PATTERN -->
-    ```text
-    $ COMMAND
-    ```
+    <!-- figures: NAME -->
+    `COMMAND`
+
+    | heading |
+    | --- |
+    | row |
 """
 
 import argparse
@@ -19,21 +21,19 @@ import sys
 import time
 from pathlib import Path
 
+from tables import TABLES, BrokenRun
+
 REPO = Path(__file__).resolve().parents[2]
-BLOCK = re.compile(r"(?P<head><!-- keep: (?P<keep>.*) -->\n```text\n\$ (?P<command>.*)\n)(?s:.*?)(?=^```$)", re.MULTILINE)
+BLOCK = re.compile(r"(?P<head><!-- figures: (?P<name>\w+) -->\n`(?P<command>.*)`\n(?:\n\|.*\n\| ---.*\n)?)(?:\|.*\n)*")
 # A script also fails if it only misses a goal. Such a figure is published, but none of a broken run.
 FAULT = re.compile(r"^(FAIL|error:|Traceback).*", re.MULTILINE)
 
 EXAMPLES = """examples:
   run/bench/figures.py                   everything; needs root and an idle machine, and takes an hour after the builds
   run/bench/figures.py --only mqtt.sh    the commands that have this text
-  run/bench/figures.py --saved           writes the last outputs again, after a change of a pattern
+  run/bench/figures.py --saved           writes the last outputs again, after a change of tables.py
 
 MESH_BIN and the other variables of the scripts name binaries that need no build."""
-
-
-class BrokenRun(Exception):
-    """A command has given no figures that can be published."""
 
 
 def measure(command: str, log: Path) -> None:
@@ -45,23 +45,24 @@ def measure(command: str, log: Path) -> None:
     print(f"  {time.monotonic() - began:.0f} s", flush=True)
 
 
-def figures_in(log: Path, pattern: str) -> str:
+def rows_in(log: Path, name: str) -> str:
     if not log.exists():
         raise BrokenRun("it has no saved output")
     output = log.read_text(errors="replace")
     if fault := FAULT.search(output):
         raise BrokenRun(f"{fault[0]}; see {log}")
-    lines = [line.rstrip() for line in output.splitlines() if re.search(pattern, line)]
-    if not lines:
-        raise BrokenRun(f"no line of {log} matches {pattern}")
-    return "".join(f"{line}\n" for line in lines)
+    try:
+        rows = TABLES[name](output)
+    except BrokenRun as error:
+        raise BrokenRun(f"{error}; see {log}") from error
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
 def write(document: Path, command: str, log: Path) -> None:
     """Replaces the figures of one command. The document is read again, because it may be edited during a long run."""
 
     def fill(block: re.Match[str]) -> str:
-        return block["head"] + figures_in(log, block["keep"]) if block["command"] == command else block[0]
+        return block["head"] + rows_in(log, block["name"]) if block["command"] == command else block[0]
 
     document.write_text(BLOCK.sub(fill, document.read_text(encoding="utf-8")), encoding="utf-8")
 
@@ -78,7 +79,10 @@ def main() -> None:
     parser.add_argument("--logs", type=Path, default=REPO / "target/figures", help="directory for the whole outputs")
     options = parser.parse_args()
 
-    commands = [block["command"] for block in BLOCK.finditer(options.document.read_text(encoding="utf-8"))]
+    blocks = list(BLOCK.finditer(options.document.read_text(encoding="utf-8")))
+    if unknown := [block["name"] for block in blocks if block["name"] not in TABLES]:
+        sys.exit(f"error: run/bench/tables.py has no table {unknown[0]}")
+    commands = [block["command"] for block in blocks]
     wanted = [command for command in dict.fromkeys(commands) if any(text in command for text in options.only or [""])]
     if not wanted:
         sys.exit(f"error: {options.document} has no such command")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run/bench/figures.py writes the output of a document's commands into it, and keeps the old figures after a broken run.
+# run/bench/figures.py writes the figures of a document's commands into its tables, and keeps the old figures after a broken run.
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -8,14 +8,16 @@ WORK=$(mktemp -d "${TMPDIR:-/tmp}/glocal-figures.XXXXXX")
 trap 'rm -rf "$WORK"' EXIT
 
 # block COMMAND FIGURES
-block() { printf '%s\n' 'Text.' '<!-- keep: ^rate -->' '```text' "\$ $1" "$2" '```'; }
+block() { printf '%s\n' 'Text.' '<!-- figures: large_flood -->' "\`$1\`" '' '| alone | beside |' '| --- | --- |' "$2" ''; }
 figures() { "$REPO/run/bench/figures.py" --document "$WORK/page.md" --logs "$WORK/logs" "$@"; }
 is_refused() { ! figures "$@"; }
 
-SHORT_OF_GOAL='echo rate 2; echo goal rate 2 3 short; false'
-BROKEN='echo rate 2; echo FAIL a message is lost'
-{ block "$SHORT_OF_GOAL" 'rate 1' && block "$BROKEN" 'rate 1' && block 'echo nothing' 'rate 1'; } >"$WORK/page.md"
-{ block "$SHORT_OF_GOAL" 'rate 2' && block "$BROKEN" 'rate 1' && block 'echo nothing' 'rate 1'; } >"$WORK/wanted.md"
+MEASURES='echo a flood of 64 KiB stores 2689/s alone, and 2.5/s beside one small tenant'
+SHORT_OF_GOAL="$MEASURES; echo goal rate 2 3 short; false"
+BROKEN="$MEASURES; echo FAIL a message is lost"
+OLD='| 1 | 1 |'
+{ block "$SHORT_OF_GOAL" "$OLD" && block "$BROKEN" "$OLD" && block 'echo nothing' "$OLD"; } >"$WORK/page.md"
+{ block "$SHORT_OF_GOAL" '| 2,689 | 2.5 |' && block "$BROKEN" "$OLD" && block 'echo nothing' "$OLD"; } >"$WORK/wanted.md"
 
 check 'a missed goal is no fault' figures --only goal
 check 'a failed check is one' is_refused --only FAIL

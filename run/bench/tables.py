@@ -1,0 +1,157 @@
+"""Turns the output of the benchmarks into the rows of the tables in docs/PERFORMANCE.md. The document has their headings.
+
+Each function takes the whole output of one command. A row is found by its key, so a missing or renamed line is an error, and never
+moves a figure into another row.
+"""
+
+import re
+from collections.abc import Callable
+
+Row = list[str]
+
+BROKERS = {"glocal": "Glocal", "mosquitto": "Mosquitto", "nats": "nats-server"}
+# A number, or the dash that the scripts print for a missing one. Digits in a word, as in "p99", are none.
+FIGURE = re.compile(r"(?<![\w.-])(?:\d+(?:\.\d+)?|-)(?![\w.-])")
+
+
+class BrokenRun(Exception):
+    """A command has given no figures that can be published."""
+
+
+def written(figure: str) -> str:
+    """Returns a figure as the manual writes it, with the same digits."""
+    if figure == "-":
+        return "–"
+    whole, point, fraction = figure.partition(".")
+    return f"{int(whole):,}{point}{fraction}"
+
+
+def figures(output: str, key: str, count: int) -> Row:
+    """Returns the `count` figures behind `key`, a pattern for the start of a line, in which a space stands for any number of them."""
+    for rest in re.findall(rf"(?m)^{key.replace(' ', ' +')}(?=\s)(.*)", output):
+        found = FIGURE.findall(rest)
+        if len(found) == count:
+            return [written(figure) for figure in found]
+    raise BrokenRun(f"no line has {count} figures behind '{key}'")
+
+
+def chart(output: str) -> list[Row]:
+    """Returns no rows, because the command writes its own page and chart. Checks that it has begun to measure."""
+    if not re.search(r"rounds, a load|^the link is made", output, re.MULTILINE):
+        raise BrokenRun("it has measured nothing")
+    return []
+
+
+def bad_links(output: str) -> list[Row]:
+    brokers = {"udp": "Glocal", "tunnel": "Glocal, tunnel", "bulk": "Glocal, `bulk`", "nats-cubic": "leaf, CUBIC", "nats-bbr": "leaf, BBR"}
+    losses = {"40ms": "0%", "40ms-5%": "5%"}
+    return [[loss, name, *figures(output, f"{link} {broker}", 5)] for link, loss in losses.items() for broker, name in brokers.items()]
+
+
+def link_bytes(output: str) -> list[Row]:
+    loads = {
+        "idle": "an idle source and mirror, MB a day",
+        "ships": "each of five brokers with an idle publisher and subscriber, MB a day",
+        "backlog": "a reading in a [compressed](SITES.md#compression) backlog of 20,000, B",
+        "copy": "a copied reading, one a second, B",
+        "mqtt": "a reading of MQTT with QoS 1, one a second, B",
+        "mqtt-site": "the same from a site with stored sessions, which sends it at once and in its queue, B",
+    }
+    rows = []
+    for load, name in loads.items():
+        ours = figures(output, f"{load} udp", 1) + figures(output, f"{load} metered", 1)
+        rows.append([name, *ours, *(["–"] if load == "ships" else figures(output, f"{load} peer", 1))])
+    return rows
+
+
+def failover(output: str) -> list[Row]:
+    faults = {"kill": "a killed broker", "cut": "a cut link"}
+    return [[name, *figures(output, rf"ok {fault}: \d+ messages/s:", 4)[:3]] for fault, name in faults.items()]
+
+
+def attacks(output: str) -> list[Row]:
+    names = {"none": "none", "a6": "a stranger's silent connections", "j4": "`+TERM` with 2,000 subscriptions of advisories"}
+    rows = []
+    for attack, name in names.items():
+        *latencies, lost, sent, session, memory = figures(output, f"ok {attack} .*?p50/p99/max", 10)
+        rows.append([name, "/".join(latencies[:3]), "/".join(latencies[3:]), f"{lost} of {sent}", session, memory])
+    return rows
+
+
+def rates(output: str) -> list[Row]:
+    loads = {
+        "publish": "each publish awaited",
+        "work": "each fetch and acknowledgement awaited",
+        "work_acks": "the same, `--sync acks`",
+        "work_none": "the same, `--sync none`",
+        "100B": "pipelined, 100 B",
+        "4KiB": "pipelined, 4 KiB",
+        "64KiB": "pipelined, 64 KiB",
+        "1MiB": "pipelined, 1 MiB",
+        "1000_consumers": "pipelined, one of 1,000 consumers matches",
+    }
+    rows = []
+    for load, name in loads.items():
+        ours, always, default, disk, to_always, to_default = figures(output, load, 6)
+        rows.append([name, ours, f"{always} ({to_always})", f"{default} ({to_default})", disk])
+    return rows
+
+
+def speed(output: str) -> list[Row]:
+    servers = {"glocal": "Glocal", "nats-default": "nats-server", "nats-2.15": "nats-server, syncing", "postgres": "PostgreSQL"}
+    rows = []
+    for load in ("steady", "maximum"):
+        for server, name in servers.items():
+            rate, stored, delivered, p50, p99, cores, load_cores, commits = figures(output, f"{load} {server}", 8)
+            rows.append([load, name, rate, stored, delivered, f"{p50}/{p99}", f"{cores}/{load_cores}", commits])
+    return rows
+
+
+def flood(output: str) -> list[Row]:
+    rows = [["none", "–", *figures(output, "glocal, alone:", 3)]]
+    for server, place in {"glocal": "", "apart": ", second broker"}.items():
+        for size, name in {256: "256 B", 65536: "64 KiB"}.items():
+            rate, _size, *others = figures(output, rf"{server}, while the flood stores(?=\s\d+/s of {size} B)", 5)
+            rows.append([name + place, rate, *others])
+    return rows
+
+
+def large_flood(output: str) -> list[Row]:
+    return [figures(output, "a flood of 64 KiB stores", 2)]
+
+
+def mqtt_bursts(output: str) -> list[Row]:
+    def row(broker: str) -> Row:
+        return figures(output, f"{broker} 0 50", 2) + figures(output, f"{broker} 1 50", 2)
+
+    return [[name, *row(broker)] for broker, name in BROKERS.items()]
+
+
+def mqtt_devices(output: str) -> list[Row]:
+    return [[name, *figures(output, f"{broker} 10000", 3)] for broker, name in BROKERS.items()]
+
+
+def mqtt_singles(output: str) -> list[Row]:
+    return [[name, *figures(output, f"{broker} 0", 2), *figures(output, f"{broker} 1", 2)] for broker, name in BROKERS.items()]
+
+
+def mqtt_sessions(output: str) -> list[Row]:
+    def row(broker: str, syncs: str) -> Row:
+        return figures(output, f"{broker} one broker {syncs}", 1) + figures(output, f"{broker} site to hub {syncs}", 1)
+
+    return [
+        ["Glocal", *row("glocal", "as they are")],
+        ["Glocal, syncs 10 ms slower", *row("glocal", "10 ms more")],
+        ["Mosquitto", *row("mosquitto", "as they are")],
+        ["nats-server", *figures(output, "nats one broker as they are", 1), "–"],
+    ]
+
+
+TABLES: dict[str, Callable[[str], list[Row]]] = {
+    table.__name__: table
+    for table in (
+        *(chart, bad_links, link_bytes, failover, attacks),
+        *(rates, speed, flood, large_flood),
+        *(mqtt_bursts, mqtt_devices, mqtt_singles, mqtt_sessions),
+    )
+}
