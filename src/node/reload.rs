@@ -273,7 +273,7 @@ impl Held {
         for edge in &config.edges {
             if let Some(link) = find_link(&self.links, edge) {
                 if link.edge().is_retired() {
-                    // The dialler ended with the retired edge.
+                    // The dialler has ended with the retired edge, or ends when it sees the new one.
                     dialled.push(Arc::clone(link));
                 }
                 let known = before.edges.iter().find(|known| known.name == edge.name);

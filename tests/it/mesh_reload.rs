@@ -400,6 +400,25 @@ async fn a_configuration_is_taken_as_a_whole_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_edge_that_is_removed_and_added_again_keeps_one_dialler() {
+    let fabric = Fabric::new();
+    let a = Local::start(&fabric, REGION_A).await;
+    let context = a.0.context();
+    let file = fabric.config(REGION_A);
+    let text = std::fs::read_to_string(&file).unwrap();
+    let without = format!("{}\nedges = []\n", text.split("\n[[edges]]").next().unwrap());
+    let tasks = context.tasks.len();
+    // The peer does not run, so each dialler waits for an answer while its edge is away.
+    for _ in 0..20 {
+        for text in [&without, &text] {
+            std::fs::write(&file, text).unwrap();
+            context.reloader.reload(context).await;
+        }
+    }
+    eventually("the earlier diallers to end", async || (context.tasks.len() < tasks + 5).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cap_for_each_tenant_of_an_edge_comes_and_goes_with_the_configuration() {
     let fabric = Fabric::new();
     let a = Local::start(&fabric, REGION_A).await;

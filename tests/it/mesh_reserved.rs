@@ -2,7 +2,6 @@
 //! affected.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -99,30 +98,37 @@ async fn sessions_and_subscriptions_take_no_more_than_their_tenants_memory() {
 
 /// Sends a large message without its last byte over QUIC. The broker has no room for most of these messages and does not read
 /// them.
-async fn begin(fabric: Arc<Fabric>, at: SocketAddr) -> Option<Peer> {
-    let mut peer = Peer::quic(at, tls_of(&fabric, Some(&fabric.agent("alice")), NATIVE)).await.unwrap();
-    peer.hello().await.ok()?;
+async fn begin(mut peer: Peer) -> Peer {
     let whole = publish(Class::Tele, b"large", b"", &vec![7; 1 << 20]);
     // Bytes beyond the flow-control windows are not sent.
     let _ = tokio::time::timeout(Duration::from_secs(2), peer.send_bytes(&whole[..whole.len() - 1])).await;
-    Some(peer)
+    peer
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_bytes_of_quic_sessions_are_charged_to_their_tenant() {
-    let fabric = Arc::new(Fabric::new());
+    let fabric = Fabric::new();
     let node = Process::start_with(&fabric, REGION_A, &[("memory_bytes", &NODE_BYTES.to_string())], &[]);
     let before = resident(node.child.id());
     let mut most = 0;
-    let sessions: Vec<_> = (0..150).map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_quic))).collect();
+    // All sessions open before the first one sends. Otherwise their number depends on how many messages are charged by then.
+    let tls = tls_of(&fabric, Some(&fabric.agent("alice")), NATIVE);
+    let mut admitted = Vec::new();
+    for _ in 0..150 {
+        let mut peer = Peer::quic(node.at.native_quic, tls.clone()).await.unwrap();
+        if peer.hello().await.is_ok() {
+            admitted.push(peer);
+        }
+    }
+    let open = admitted.len();
+    let sessions: Vec<_> = admitted.into_iter().map(|peer| tokio::spawn(begin(peer))).collect();
     eventually("the sessions to have sent", async || {
         most = most.max(resident(node.child.id()).saturating_sub(before));
         sessions.iter().all(tokio::task::JoinHandle::is_finished).then_some(())
     })
     .await;
-    let mut open = 0;
     for session in sessions {
-        open += usize::from(session.await.unwrap().is_some());
+        session.await.unwrap();
     }
     println!("{open} sessions, {} MiB more resident", most / MIB);
     assert!((50..120).contains(&open), "{open} sessions");

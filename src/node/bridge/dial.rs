@@ -6,6 +6,7 @@ pub(super) mod tunnel;
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::limits::{DIAL_MS_MAX, METERED_UDP_TRIAL_MS, REDIAL_MS_MAX};
@@ -52,9 +53,12 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
     tracing::info!(edge = %status.edge().name(), peer = %status.edge().peer(), "Starting Bridge");
     let mut changes = context.changes.subscribe();
     let mut redial = Redial::default();
+    let number = status.dialler.fetch_add(1, Ordering::Relaxed) + 1;
     loop {
         let configured = configured(&context, status);
-        if status.edge().is_retired() {
+        // An edge that was removed and added again during a pause has a new dialler. Two would replace each other's bridges.
+        let is_replaced = status.dialler.load(Ordering::Relaxed) != number;
+        if status.edge().is_retired() || is_replaced {
             return;
         }
         let Some(configured) = configured else {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use glocal_core::access::identity::KeyId;
 use glocal_core::count::Counter;
@@ -154,6 +155,8 @@ pub struct EdgeStatus {
     blocked: Mutex<Option<String>>,
     /// Time at which a dial of the peer last ended for a reason that shows that its packets arrive.
     pub(crate) peer_failed_at: Mutex<Option<Time>>,
+    /// Number of the dialler that was started last. Earlier ones end.
+    pub(crate) dialler: AtomicU64,
     /// Attempts to dial.
     pub dials: Counter,
     /// Bridges that came up.
@@ -289,6 +292,7 @@ impl EdgeStatuses {
             outdated_peer: Mutex::default(),
             blocked: Mutex::default(),
             peer_failed_at: Mutex::default(),
+            dialler: AtomicU64::default(),
             dials: Counter::default(),
             ups: Counter::default(),
             silences: Counter::default(),
