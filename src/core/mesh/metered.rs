@@ -4,23 +4,30 @@
 use crate::limits::METERED_REST_MS;
 use crate::time::Time;
 
-/// Last digest that a neighbour has got, with its time.
+/// Last digest that a neighbour has got.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastDigest(Option<(u64, Time)>);
+pub(crate) struct LastDigest {
+    root: Option<u64>,
+    sent: Time,
+}
 
 impl LastDigest {
     /// Returns true if a digest is worth its bytes, and then notes it as sent.
     pub(crate) fn renew(&mut self, root: u64, now: Time) -> bool {
-        let is_due = self.0.is_none_or(|(sent, at)| sent != root || now >= at.plus_millis(METERED_REST_MS));
+        let is_due = self.root != Some(root) || self.is_overdue(now);
         if is_due {
-            self.0 = Some((root, now));
+            *self = Self { root: Some(root), sent: now };
         }
         is_due
     }
 
+    pub(crate) fn is_overdue(&self, now: Time) -> bool {
+        now >= self.sent.plus_millis(METERED_REST_MS)
+    }
+
     /// Makes the next digest due.
     pub(crate) const fn forget(&mut self) {
-        self.0 = None;
+        self.root = None;
     }
 }
 

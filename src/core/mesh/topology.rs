@@ -145,6 +145,8 @@ struct OwnEdge {
     dirty: BTreeSet<Item>,
     /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
     inventory: Vec<u64>,
+    /// True from the neighbour's first digest on. Until then, `dirty` waits, because the neighbour may have most of it.
+    has_compared: bool,
     /// Time at which the bridge came up.
     up_since: Time,
     /// Messages for this neighbour. They are sent before the items in `dirty`.
@@ -228,6 +230,8 @@ pub struct Topology {
     changes: Changes,
     /// Time of the last digest for neighbours, or `None` if one is due at the next tick.
     compared: Option<Time>,
+    /// Root of that digest.
+    compared_root: u64,
     /// Wall clock at the last tick, in milliseconds since 1970.
     unix_ms: u64,
     /// Time of the last [`Topology::review`] in a tick.
@@ -263,6 +267,7 @@ impl Topology {
             brokers,
             changes: Changes { edges: true, ..Changes::default() },
             compared: Some(Time(0)),
+            compared_root: 0,
             // An incarnation is at least the time at which it began.
             unix_ms: incarnation,
             reviewed: Time(0),
@@ -338,6 +343,7 @@ impl Topology {
             disagrees: false,
             dirty: BTreeSet::new(),
             inventory: Vec::new(),
+            has_compared: false,
             up_since: Time(0),
             messages: Vec::new(),
             cost_announced: None,
@@ -430,14 +436,16 @@ impl Topology {
     /// Returns true if there are messages for a neighbour.
     #[must_use]
     pub fn is_waiting(&self, key: EdgeKey) -> bool {
-        self.own_edges.get(&key).is_some_and(|own| own.up && !(own.dirty.is_empty() && own.messages.is_empty()))
+        let has_any = |own: &OwnEdge| !own.messages.is_empty() || (own.has_compared && !own.dirty.is_empty());
+        self.own_edges.get(&key).is_some_and(|own| own.up && has_any(own))
     }
 
     /// Returns the next messages for an edge, at most `max`.
     pub fn take(&mut self, key: EdgeKey, max: usize) -> Vec<LinkMessage> {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return Vec::new() };
         let mut out = std::mem::take(&mut own.messages);
-        while out.len() < max {
+        let has_compared = own.has_compared;
+        while has_compared && out.len() < max {
             let Some(item) = self.own_edges.get_mut(&key).and_then(|own| own.dirty.pop_first()) else { break };
             if self.is_listed(key, item) {
                 continue;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::digest::{hash, order};
-use super::{Item, LinkMessage, NeighbourMessage, Topology};
+use super::{Item, LinkMessage, LinkState, NeighbourMessage, Topology};
 use crate::hash::fnv1a;
 use crate::limits::{LINK_INVENTORY_MAX, LINK_KEYS_HOLD_MS};
 use crate::mesh::edge::EdgeKey;
@@ -48,10 +48,18 @@ impl Topology {
 
     /// On a new bridge, removes the keys that sign no known state, and whose brokers lie behind the neighbour. A hub that has started
     /// gets each of these from its own broker soon. Otherwise the first neighbours would each send all of them.
-    pub(super) fn hold_keys_back(&self, key: EdgeKey, items: &mut Vec<Item>) {
+    ///
+    /// Also removes the notice that the previous bridge of this edge is down. It would go to all brokers just before its successor.
+    pub(super) fn hold_back(&self, key: EdgeKey, items: &mut Vec<Item>) {
         let is_new = |up_since: crate::time::Time| self.ticked < up_since.plus_millis(LINK_KEYS_HOLD_MS);
         let own = self.own_edges.get(&key).filter(|own| !items.is_empty() && is_new(own.up_since));
-        let Some(peer) = own.and_then(|own| self.edges.get(own.place)?.ends.get(1 - own.end).copied()) else { return };
+        let Some((own, edge)) = own.and_then(|own| Some((own, self.edges.get(own.place)?))) else { return };
+        let Some(&peer) = edge.ends.get(1 - own.end) else { return };
+
+        let is_earlier = |epoch: u64| own.first_epoch.is_none_or(|first| epoch < first);
+        if matches!(edge.state, Some(LinkState::Down { epoch, .. }) if is_earlier(epoch)) {
+            items.retain(|item| *item != Item::State(own.place));
+        }
 
         let others = self.edges.iter().filter(|edge| !edge.ends.contains(&peer));
         let links: Vec<_> = others.map(|edge| RouteEdge::between(edge.ends)).collect();

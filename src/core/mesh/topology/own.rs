@@ -54,6 +54,7 @@ impl Topology {
         own.proposed = proposed;
         own.rtts.clear();
         own.inventory.clear();
+        own.has_compared = false;
         own.up_since = self.ticked;
         own.dirty.clear();
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
@@ -111,9 +112,13 @@ impl Topology {
     /// Sends idle neighbours the digest, and all home records again. One may have refused a record while it had another bundle.
     fn compare(&mut self, now: Time) {
         let digest = self.digest(false);
+        // While records spread, digests differ without a loss, and each comparison costs kilobytes.
+        let is_settled = std::mem::replace(&mut self.compared_root, digest.root) == digest.root;
         for own in self.own_edges.values_mut().filter(|own| own.up) {
             if own.dirty.is_empty() {
-                if own.last_digest.as_mut().is_some_and(|last| !last.renew(digest.root, now)) {
+                let waits =
+                    |last: &mut LastDigest| !(is_settled || last.is_overdue(now)) || !last.renew(digest.root, now);
+                if own.last_digest.as_mut().is_some_and(waits) {
                     continue;
                 }
                 let message = NeighbourMessage::Digest { digest: digest.clone(), answer: false };
@@ -148,12 +153,18 @@ impl Topology {
     }
 
     fn on_digest(&mut self, key: EdgeKey, digest: &Digest, is_answer: bool) {
+        let Some(own) = self.own_edges.get_mut(&key) else { return };
+        let is_first = !std::mem::replace(&mut own.has_compared, true);
         if digest.root == self.digest(false).root {
             return;
         }
         let has_buckets = !digest.buckets.is_empty();
         let mut differing = if has_buckets { self.differing(digest) } else { Vec::new() };
-        self.hold_keys_back(key, &mut differing);
+        self.hold_back(key, &mut differing);
+        if is_first {
+            // This key was the first message of the bridge, and has crossed the digest.
+            differing.retain(|item| *item != Item::Key(self.own));
+        }
         let is_digest =
             |message: &LinkMessage| matches!(message, LinkMessage::Neighbour(NeighbourMessage::Digest { .. }));
         let is_asking = self.own_edges.get(&key).is_some_and(|own| own.messages.iter().any(is_digest));

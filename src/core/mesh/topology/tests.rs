@@ -9,6 +9,7 @@ use crate::fake_link_crypto::{FakeLinkCrypto, RevokedCertificates};
 use crate::fixtures::{head, label, node};
 
 mod home;
+mod hub;
 mod notice;
 mod review;
 
