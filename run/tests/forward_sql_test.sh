@@ -20,7 +20,8 @@ Cases:
   mistakes   wrong options, files and logins; a self-signed certificate; a second database
   tables     tables that a user has made: narrow rights, constraints, partitions, wrong keys; other encodings; a pooler
   waits      a database that is read-only, locked, full, or without its synchronous standby
-  sites      the example with three sites, through kills, a cut, a replaced site, and restores of a site, the hub and the database
+  sites      the example with three sites and the largest reading, through kills, a cut, a replaced site,
+             and restores of a site, the hub and the database
 
 KEEP=1 keeps the logs.
 END
@@ -328,11 +329,11 @@ case_waits() {
 
 SITES=(east west south)
 
-# publish SITE PAYLOAD: succeeds if the site has acknowledged it. With MQTT 5, a refusal is only a warning.
+# publish SITE OPTION…: succeeds if the site has acknowledged it. With MQTT 5, a refusal is only a warning.
 publish() {
     local keys=$RUN/devices/$1/press said
     said=$(in_netns "$1" timeout 10 mosquitto_pub -h "${ADDRESS_OF[$1]}" -p 8883 -V 5 -q 1 \
-        --cafile "$keys/root.pem" --cert "$keys/agent.pem" --key "$keys/agent.key" -t "readings/$1/press" -m "$2" 2>&1) && [ -z "$said" ]
+        --cafile "$keys/root.pem" --cert "$keys/agent.pem" --key "$keys/agent.key" -t "readings/$1/press" "${@:2}" 2>&1) && [ -z "$said" ]
 }
 
 # A reading has the time of its sending. Its line in SITE.answered adds that of its acknowledgement.
@@ -340,7 +341,7 @@ send_readings() {
     local reading
     while [ -e "$RUN/$1.sends" ]; do
         reading=$1-$(now_ms)
-        if publish "$1" "$reading"; then say "$reading $(now_ms)"; fi
+        if publish "$1" -m "$reading"; then say "$reading $(now_ms)"; fi
         sleep 0.2
     done
 }
@@ -393,10 +394,24 @@ lose_disk() {
     stop_readings "$1"
     must 'the table has what the site has stored until now' has_all
     cut_off "$1"
-    must 'the site stores one more' publish "$1" "$1-lost-$(now_ms)"
+    must 'the site stores one more' publish "$1" -m "$1-lost-$(now_ms)"
     lose "$1"
     reconnect
 }
+
+# The home adds headers to each reading. The largest one that a site takes must still reach the table.
+largest_reading() {
+    local taken=1000000 refused=1100000 size
+    while [ $((refused - taken)) -gt 1 ]; do
+        size=$(((taken + refused) / 2))
+        head -c "$size" /dev/zero | tr '\0' x >"$RUN/large"
+        if publish east -f "$RUN/large"; then taken=$size; else refused=$size; fi
+    done
+    must 'the search has found the limit' test "$taken" -gt 1000000 -a "$refused" -lt 1100000
+    check "the largest reading, of $taken B, arrives" eventually 60 has_payload_of "$taken"
+}
+
+has_payload_of() { same "$(sql 'SELECT max(length(payload)) FROM glocal_messages')" "$1"; }
 
 kills() {
     local host
@@ -438,6 +453,7 @@ case_sites() {
     start_forward readings
     check 'the readings of three sites arrive' all_go_on
     postgres_run pg_dump --host 127.0.0.1 --port "$(postgres_port "$DB")" --username postgres glocal >"$RUN/dump.sql"
+    largest_reading
     kills
     cut_off west
     for _ in {1..10}; do traffic_goes_on west; done

@@ -45,10 +45,14 @@ fn no_site_hears_of_the_bridges_that_ended_with_the_hub() {
     mesh.kill(0);
     mesh.start(0);
     (0..SITES).for_each(|edge| mesh.set(edge, true));
-    while (0..SITES).fold(false, |any, edge| mesh.step(edge, 0) | mesh.step(edge, 1) | any) {
-        assert!(!mesh.node(0).edges.iter().any(|edge| matches!(edge.state, Some(LinkState::Down { .. }))));
+    // The hub is so busy that it proposes again before it reads the answers.
+    while (0..SITES).fold(false, |any, edge| mesh.step(edge, 0) | any) {}
+    for millis in [1_000, 2_000] {
+        mesh.node(0).tick(Time::from_millis(millis), millis);
     }
-    mesh.check();
+    while (0..SITES).fold(false, |any, edge| mesh.step(edge, 1) | any) {}
+    assert!(!mesh.node(0).edges.iter().any(|edge| matches!(edge.state, Some(LinkState::Down { .. }))));
+    mesh.converge();
 }
 
 #[test]
