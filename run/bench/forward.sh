@@ -60,7 +60,9 @@ has_part() { [[ " ${PARTS[*]} " == *" $1 "* ]]; }
 
 # measure STREAM MESSAGES BYTES OPTION…: forwards a backlog. Sets TAKEN_MS, from the command's start to its end, and PEAK_KIB.
 measure() {
-    local began pid peak used ticks=0
+    local began pid peak used ticks=0 pause=0.05
+    # Each look starts processes, whose time the forward lacks. A long run can do with fewer.
+    [ "$2" -lt 500000 ] || pause=0.3
     began=$(now_ms)
     start_forward "$1" --stream "$1" --until-empty "${@:4}"
     pid=$(<"$MESH_DIR/run/$1.sub")
@@ -68,7 +70,7 @@ measure() {
         PEAK_KIB=${peak//[!0-9]/}
         if read -ra used 2>/dev/null <"/proc/$pid/stat"; then ticks=$((used[13] + used[14])); fi
         [ $(($(now_ms) - began)) -lt $((CLIENT_SECONDS_MAX * 1000)) ] || die 'the forward does not end' "$(cat "$MESH_DIR/run/$1.err")"
-        sleep 0.05
+        sleep "$pause"
     done
     TAKEN_MS=$(($(now_ms) - began))
     rm "$MESH_DIR/run/$1.sub"

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use glocal_core::home::{ACKS_HEADER, CHANGES_HEADER, EXPECTED_SITE_HEADER};
 use glocal_core::jetstream::{ApiError, StatusLine};
-use glocal_core::name::{Class, SiteName};
+use glocal_core::name::{Class, SiteName, Tokens, count_dots};
 use glocal_core::origin::{self, Stamp};
 use glocal_core::site::{api_prefix, is_of_bucket};
 use serde::{Deserialize, Serialize};
@@ -468,8 +468,10 @@ impl<'a> Lease<'a> {
     /// its name and an account before the stream, and may have more tokens at the end.
     pub(crate) fn parse(reply: &'a str) -> Option<Self> {
         const SHORT_TOKENS: usize = 7;
-        let mut tokens = reply.strip_prefix("$JS.ACK.")?.split('.');
-        let is_long = tokens.clone().count() > SHORT_TOKENS;
+        let rest = reply.strip_prefix("$JS.ACK.")?;
+        let is_long = count_dots(rest.as_bytes()) >= SHORT_TOKENS;
+        // A reader parses each delivery several times, and `str::split` is slow for short tokens.
+        let mut tokens = Tokens::of(rest);
         let store = if is_long { tokens.next()? } else { SiteName::HOME };
         let stream = tokens.nth(usize::from(is_long))?;
         let mut numbers = tokens.skip(1).map(str::parse::<u64>);

@@ -23,7 +23,7 @@ pub use label::{Label, NodeId, QueueGroup, TenantId};
 pub use site::SiteName;
 pub use tokens::Tokens;
 pub(crate) use tokens::split_token;
-pub(crate) use words::count_dots;
+pub use words::count_dots;
 
 use crate::limits::{NAME_TOKENS_MAX, RAW_BYTES_MAX};
 

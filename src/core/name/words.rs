@@ -20,7 +20,9 @@ pub(super) fn find_dot(bytes: &[u8]) -> Option<usize> {
     rest.iter().position(|byte| *byte == b'.').map(|dot| bytes.len() - rest.len() + dot)
 }
 
-pub(crate) fn count_dots(bytes: &[u8]) -> usize {
+/// Returns the number of dots in a name.
+#[must_use]
+pub fn count_dots(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<WORD_BYTES>();
     // The product adds up all bytes in its highest one.
     let count = |word: &[u8; WORD_BYTES]| (dots(u64::from_le_bytes(*word)) >> 7).wrapping_mul(repeat(1)) >> 56;
