@@ -151,7 +151,8 @@ end_children() {
     done
 }
 
-is_zombie() { [ "$(sed -e 's/^.*) //' -e 's/ .*//' "/proc/$1/stat" 2>/dev/null)" = Z ]; }
+# The first thread of a killed process is a zombie while the others still hold its ports and locks.
+is_zombie() { [ "$(grep -cE '^(State:\s+Z |Threads:\s+1$)' "/proc/$1/status" 2>/dev/null)" = 2 ]; }
 
 not_alive() { ! alive "$1"; }
 
