@@ -241,7 +241,10 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
     }
     for folder in folders.iter_mut().filter(|folder| args.replace.contains(folder.name())) {
         complain("note", &format!("{} {}", if args.dry_run { "would revoke" } else { "revoked" }, folder.agent()));
-        folder.forget(args.dry_run)?;
+        folder.treat_as_new();
+        if !args.dry_run {
+            folder.delete()?;
+        }
     }
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! Bounded reads of the files of a fabric, and errors that name a file.
 
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
@@ -29,17 +28,10 @@ impl FileError {
 /// # Errors
 /// I/O error from the operating system, or [`ErrorKind::FileTooLarge`].
 pub fn read(path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
-    let file = match File::open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let mut bytes = Vec::new();
-    file.take(limit as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > limit {
-        return Err(io::Error::new(ErrorKind::FileTooLarge, format!("is larger than {limit} bytes")));
+    match glocal_files::read(path, limit) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
-    Ok(Some(bytes))
 }
 
 /// Reads an existing file.

@@ -1,4 +1,4 @@
-//! Atomic and durable changes of files. The store of streams has writes of its own.
+//! Bounded reads, and atomic and durable changes of files. The store of streams has writes of its own.
 //!
 //! A file is written as a [`Draft`]: under a temporary name in its directory, and with its final mode from the start. The draft is
 //! synced and renamed, and then the directory is synced. So readers see the old file or the whole new one, also after a power cut,
@@ -9,7 +9,7 @@
 mod directory;
 mod draft;
 
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -24,6 +24,19 @@ pub const PUBLIC: u32 = 0o644;
 pub const SECRET_DIRECTORY: u32 = 0o700;
 /// Mode of other directories.
 pub const PUBLIC_DIRECTORY: u32 = 0o755;
+
+/// Reads a whole file. It stops just behind the limit, so a device without an end costs no more.
+///
+/// # Errors
+/// The error of the file system, or [`io::ErrorKind::FileTooLarge`].
+pub fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("larger than {bytes_max} bytes")));
+    }
+    Ok(bytes)
+}
 
 /// Writes a new file. The umask applies to `mode`.
 ///

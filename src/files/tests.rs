@@ -100,3 +100,13 @@ fn only_the_stale_drafts_of_killed_processes_are_removed() {
     recent.create().unwrap();
     assert_eq!(names(directory.path()), ["file", "recent"]);
 }
+
+#[test]
+fn a_read_takes_the_limit_and_refuses_one_byte_more() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    fs::write(&path, "12345").unwrap();
+    assert_eq!(read(&path, 5).unwrap(), b"12345");
+    assert_eq!(read(&path, 4).unwrap_err().kind(), ErrorKind::FileTooLarge);
+    assert_eq!(read(Path::new("/dev/zero"), 4).unwrap_err().kind(), ErrorKind::FileTooLarge);
+}

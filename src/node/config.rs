@@ -335,7 +335,7 @@ impl Config {
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Loaded, ConfigErrors> {
         let whole = |message: String| ConfigErrors::one(Problem::new(Location::file(file), "", message));
-        let bytes = read_bounded(file).map_err(|error| whole(format!("cannot be read: {error}")))?;
+        let bytes = glocal_files::read(file, CONFIG_BYTES_MAX).map_err(|error| whole(format!("cannot be read: {error}")))?;
         let text = glocal_settings::decode(&bytes, file)?;
         let mut loaded = compile(&text, file, overrides, env)?;
         fetched::complete(&mut loaded.config);
@@ -428,17 +428,6 @@ pub fn environment() -> Vec<(String, String)> {
         .collect()
 }
 
-/// Reads a file of at most [`CONFIG_BYTES_MAX`] bytes.
-fn read_bounded(file: &Path) -> std::io::Result<Vec<u8>> {
-    let bytes = crate::os::state::read_bounded(file, CONFIG_BYTES_MAX)?;
-    if bytes.len() > CONFIG_BYTES_MAX {
-        return Err(std::io::Error::new(
-            std::io::ErrorKind::FileTooLarge,
-            format!("larger than {CONFIG_BYTES_MAX} bytes"),
-        ));
-    }
-    Ok(bytes)
-}
 
 #[cfg(test)]
 mod tests;

@@ -117,14 +117,18 @@ impl Reloader {
             Ok(true) => {
                 let is_newer = self.holding().signed().digest != held.holding.signed().digest;
                 self.refusals.settle(from, is_newer);
-                self.tenant_changes.lock().follow(held.holding.bundle());
-                self.holding.replace(Arc::new(held.holding.clone()));
-                context.changes.announce();
+                self.publish(held, context);
             }
             Ok(false) => {}
             Err(refused) => self.refusals.record(refused, from, context.clock.now()),
         }
         result
+    }
+
+    fn publish(&self, held: &Held, context: &Context) {
+        self.tenant_changes.lock().follow(held.holding.bundle());
+        self.holding.replace(Arc::new(held.holding.clone()));
+        context.changes.announce();
     }
 }
 

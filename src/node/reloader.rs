@@ -23,7 +23,6 @@ use crate::trust::BundleSigner;
 
 pub(crate) use files::Files;
 pub use pending::Pending;
-pub(crate) use refusal::CONFIGURATION;
 pub use refusal::{BundleRefusal, BundleRefusals, Refused, RefusedBundle};
 pub use resigner::Resigner;
 

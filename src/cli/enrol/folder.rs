@@ -116,10 +116,15 @@ impl Folder {
         Ok(())
     }
 
-    /// Makes this the folder of a new device. Unless `is_dry`, it deletes the old files.
-    pub(super) fn forget(&mut self, is_dry: bool) -> anyhow::Result<()> {
-        (self.chain, self.fault) = (None, None);
-        if is_dry || !self.path.exists() {
+    /// Takes this for the folder of a new device from now on. It changes no file.
+    pub(super) fn treat_as_new(&mut self) {
+        self.chain = None;
+        self.fault = None;
+    }
+
+    /// Deletes the folder with all its files.
+    pub(super) fn delete(&self) -> anyhow::Result<()> {
+        if !self.path.exists() {
             return Ok(());
         }
         std::fs::remove_dir_all(&self.path).with_context(|| format!("cannot delete '{}'", self.path.display()))

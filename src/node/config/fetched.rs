@@ -13,7 +13,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use super::Config;
-use crate::os::state::{read_bounded, unix_ms};
+use crate::os::state::unix_ms;
 
 /// File with the addresses that the broker dials, one per line: `<edge> <host>:<port>`.
 pub const ADDRESSES: &str = "addresses";
@@ -38,7 +38,7 @@ pub(super) fn complete(config: &mut Config) {
 
 /// Returns `None` for a file that is missing or damaged. The next answer of the controller replaces it.
 fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
-    let text = String::from_utf8(read_bounded(file, CONFIG_BYTES_MAX).ok()?).ok()?;
+    let text = String::from_utf8(glocal_files::read(file, CONFIG_BYTES_MAX).ok()?).ok()?;
     let entry = |line: &str| {
         let (edge, address) = line.split_once(' ')?;
         Some((Label::parse(edge).ok()?, HostPort::parse(address).ok()?))
@@ -50,7 +50,7 @@ fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
 /// clock was ahead. Otherwise the later expiry ranks higher.
 fn key_and_rank(file: &Path) -> Option<(KeyId, (bool, UnixTime))> {
     let now = UnixTime::of_millis(unix_ms());
-    let text = glocal_core::access::pem::certificates(&read_bounded(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();
+    let text = glocal_core::access::pem::certificates(&glocal_files::read(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();
     CertificateDer::pem_slice_iter(text.as_bytes()).flatten().find_map(|der| {
         let facts = certificate_facts(&der).ok().filter(|facts| !facts.authority)?;
         Some((glocal_pki::key_of(&der)?, (facts.not_before <= now, facts.not_after)))

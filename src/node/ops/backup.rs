@@ -12,7 +12,6 @@ pub use glocal_store::{StoreError, verify_export};
 use crate::config::{self, Named};
 use crate::context::Context;
 use crate::ops::protocol::backup::{Inventory, StoredTenant};
-use crate::os::state::read_bounded;
 use crate::start::stored;
 
 /// Lists the files and the tenants of this broker.
@@ -46,7 +45,7 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
 fn named(file: &Path, overrides: &[(String, String)]) -> Result<Named, StoreError> {
     let faulty =
         |errors: config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
-    let bytes = read_bounded(file, CONFIG_BYTES_MAX);
+    let bytes = glocal_files::read(file, CONFIG_BYTES_MAX);
     let bytes = bytes.map_err(|error| StoreError::Command(format!("{} cannot be read: {error}", file.display())))?;
     let text = glocal_settings::decode(&bytes, file).map_err(faulty)?;
     config::compile(&text, file, overrides, config::environment()).map_err(faulty)?;

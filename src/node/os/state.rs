@@ -151,13 +151,6 @@ pub fn set_version_aside(dir: &Path, epoch: u64, version: u64) -> Result<(), Sta
     store(dir, "signed-version", &format!("{epoch} {version}\n"))
 }
 
-/// Reads a file. Stops one byte after `max` bytes, so that the caller notices a file that is too large.
-pub(crate) fn read_bounded(path: &Path, max: usize) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
 /// Takes the lock. Waits a moment if it is taken, because a broker that was just killed may still hold it.
 fn lock_patiently(directory: &std::fs::File) -> Result<(), TryLockError> {
     /// Number of attempts, with a pause in milliseconds between them: two seconds in total.

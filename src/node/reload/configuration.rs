@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
-use crate::reloader::{CONFIGURATION, RefusedBundle, Reloader};
+use crate::reloader::{RefusedBundle, Reloader};
 use crate::start::{self, StartError};
 use crate::trust::unix_now;
 
@@ -119,10 +119,16 @@ impl Reloader {
             return self.refuse(report, "configuration", error.in_full());
         }
         let holding = held.holding.clone();
-        let applied = held.apply(context, holding, Some(new)).await.map(|()| true);
-        match self.record(&held, applied, context, CONFIGURATION) {
-            Ok(_) => report.changed.extend(changes),
-            Err(refused) => report.refused.push(refused.to_string()),
+        match held.apply(context, holding, Some(new)).await {
+            Ok(()) => {
+                self.publish(&held, context);
+                report.changed.extend(changes);
+            }
+            Err(refused) => {
+                // No bundle was refused, so the status lists none.
+                self.refusals.count_and_log(&refused, "configuration", context.clock.now());
+                report.refused.push(refused.to_string());
+            }
         }
     }
 

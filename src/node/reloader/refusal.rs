@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::ErrorKind;
 
 use glocal_core::access::bundle::Standing;
 use glocal_core::count::Counter;
@@ -59,8 +60,9 @@ impl BundleRefusal {
     }
 
     /// Converts an error of the verification.
-    pub(crate) const fn of_file(error: &BundleFileError) -> Self {
+    pub(crate) fn of_file(error: &BundleFileError) -> Self {
         match error {
+            BundleFileError::Unreadable(error) if error.kind() == ErrorKind::FileTooLarge => Self::Malformed,
             BundleFileError::Unreadable(_) => Self::File,
             BundleFileError::Codec(_)
             | BundleFileError::Head(HeadError::Codec(_))
@@ -126,9 +128,6 @@ impl fmt::Display for RefusedBundle {
     }
 }
 
-/// Source of updates that change only the configuration. Their refusals are not about a bundle.
-pub(crate) const CONFIGURATION: &str = "configuration";
-
 /// Refusals that still matter. There is at most one for the file and one for each neighbour.
 #[derive(Debug, Default)]
 struct Open {
@@ -153,14 +152,17 @@ pub struct BundleRefusals {
 }
 
 impl BundleRefusals {
-    /// Counts a refusal. Logs it, unless the same reason was logged recently. `from` is a file or a peer.
+    /// Counts a refusal, and keeps it for the status until its source supplies an update. `from` is a file or a peer.
     pub(crate) fn record(&self, refused: &Refused, from: &str, now: Time) {
+        self.open.lock().by_source.insert(from.to_owned(), RefusedBundle::new(from.to_owned(), refused));
+        self.count_and_log(refused, from, now);
+    }
+
+    /// Counts a refusal. Logs it, unless the same reason was logged recently.
+    pub(crate) fn count_and_log(&self, refused: &Refused, from: &str, now: Time) {
         let index = refused.reason as usize;
         if let Some(counter) = self.counts.get(index) {
             counter.add(1);
-        }
-        if from != CONFIGURATION {
-            self.open.lock().by_source.insert(from.to_owned(), RefusedBundle::new(from.to_owned(), refused));
         }
         let is_alarm = refused.reason == BundleRefusal::Equivocation;
         if is_alarm {

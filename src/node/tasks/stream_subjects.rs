@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::os::state::read_bounded;
 
 /// Name of the file in the state directory.
 const FILE: &str = "stream-subjects";
@@ -137,7 +136,7 @@ impl SubjectsFile {
 }
 
 fn read(path: &Path) -> Result<Tenants, ReadError> {
-    match read_bounded(path, STREAM_SUBJECTS_FILE_BYTES_MAX) {
+    match glocal_files::read(path, STREAM_SUBJECTS_FILE_BYTES_MAX) {
         Ok(bytes) => parse(&String::from_utf8_lossy(&bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Tenants::new()),
         Err(error) => Err(ReadError::Io(error)),

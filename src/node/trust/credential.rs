@@ -20,7 +20,6 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::os::state::read_bounded;
 
 /// Error of a certificate or key file.
 #[derive(Debug)]
@@ -274,8 +273,10 @@ impl NodeIdentity {
 
 /// Reads a whole PEM file. Refuses files that are too large.
 pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, Flaw> {
-    let bytes = read_bounded(file, PEM_BYTES_MAX).map_err(Flaw::Unreadable)?;
-    if bytes.len() > PEM_BYTES_MAX { Err(Flaw::TooLarge) } else { Ok(bytes) }
+    glocal_files::read(file, PEM_BYTES_MAX).map_err(|error| match error.kind() {
+        std::io::ErrorKind::FileTooLarge => Flaw::TooLarge,
+        _ => Flaw::Unreadable(error),
+    })
 }
 
 /// Returns the certificates of a PEM text, leaf first.

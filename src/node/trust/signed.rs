@@ -17,7 +17,6 @@ use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots, sha256};
 use glocal_wire::bundle::{BundleCodecError, EarlierSections, Envelope, decode_section};
 
-use crate::os::state::read_bounded;
 
 /// Reason why a bundle file is refused.
 #[derive(Debug, thiserror::Error)]
@@ -102,8 +101,7 @@ pub fn read_bundle_file(
     minimum_version: u64,
     now: UnixTime,
 ) -> Result<BundleFile, BundleLoadError> {
-    // Decoding refuses a file that is too large.
-    read_bounded(file, BUNDLE_BYTES_MAX)
+    glocal_files::read(file, BUNDLE_BYTES_MAX)
         .map_err(BundleFileError::Unreadable)
         .and_then(|bytes| read_bundle(&bytes, roots, minimum_version, now))
         .map_err(|source| BundleLoadError { file: file.display().to_string(), source })

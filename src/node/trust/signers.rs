@@ -19,7 +19,6 @@ use rustls_pki_types::CertificateDer;
 
 use super::credential::{own_chain, read_file};
 use super::signed::BundleFileError;
-use crate::os::state::read_bounded;
 
 /// Checks that one of `signers` has certified the key of a head. Its signature is verified already.
 ///
@@ -45,7 +44,7 @@ pub(crate) fn first_signers(
     // Without a valid certificate, the start fails anyway.
     let Some(own) = own_roots(configured, certificate, now) else { return configured.clone() };
     let head_of =
-        |path: &Path, roots: &Roots| head_signed_under(roots, &read_bounded(path, BUNDLE_BYTES_MAX).ok()?, now);
+        |path: &Path, roots: &Roots| head_signed_under(roots, &glocal_files::read(path, BUNDLE_BYTES_MAX).ok()?, now);
     let listed_in = |path: &Path, roots: &Roots| head_of(path, roots).map(|head| head.roots).unwrap_or_default();
     let heads: Vec<_> = [stored, file].into_iter().filter_map(|path| head_of(path, &own)).collect();
     // A file from before a rekey must not bring back a retired root.
