@@ -1,4 +1,4 @@
-//! `glocal reload`: makes a broker on this machine read its configuration and its signed rules (*bundle*) again.
+//! `glocal reload`: makes a broker on this machine read its configuration and its bundle again.
 
 use std::process::ExitCode;
 use std::time::Duration;

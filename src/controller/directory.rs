@@ -1,5 +1,5 @@
-//! Reads and changes the controller's files on disk: the *plan* that describes the fabric, the CAs, and the *bundle* of signed rules that
-//! is made from the plan. Changes take a file lock, so they run one at a time.
+//! Reads and changes the controller's files on disk: the *plan* that describes the fabric, the CAs, and the bundle that is made from the
+//! plan. Changes take a file lock, so they run one at a time.
 //!
 //! The directory is an ordinary output of `glocal fabric apply`, which also holds the plan, enrolment tokens and the reports of brokers.
 //!

@@ -1,5 +1,5 @@
-//! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's *bundle* (the signed rules),
-//! the addresses that it dials, and its next certificate.
+//! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's bundle, the addresses that it
+//! dials, and its next certificate.
 //!
 //! A failed call stops nothing. A broker never fetches configuration, so its local operator can always narrow the rules.
 

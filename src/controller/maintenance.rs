@@ -1,5 +1,4 @@
-//! Periodic work of the controller: it renews its own certificate and an expired *bundle* (the signed rules), deletes old tokens, and warns
-//! the operator.
+//! Periodic work of the controller: it renews its own certificate and an expired bundle, deletes old tokens, and warns the operator.
 //!
 //! It also makes keys for newly joined members of *sealed* tenants, whose payloads only those brokers may read.
 

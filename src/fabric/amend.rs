@@ -1,5 +1,5 @@
-//! Adds revocations to the newest *bundle* (the fabric's signed rules), without the plan. Such an *amendment* works when an apply cannot:
-//! the plan is older than the fabric, as after a restore, or one of its files is missing.
+//! Adds revocations to the newest bundle, without the plan. Such an *amendment* works when an apply cannot: the plan is older than the
+//! fabric, as after a restore, or one of its files is missing.
 //!
 //! An amendment has the version after its base. So it undoes no change that a broker in a cut still holds: that broker's bundle wins
 //! later, and is then amended in its turn.

@@ -1,5 +1,5 @@
-//! Generates the keys, certificates, configurations and signed rules (*bundles*) of a fabric in a directory, from the *plan* that describes
-//! it. Missing files are made, matching files are kept, and conflicts are refused.
+//! Generates the keys, certificates, configurations and bundles of a fabric in a directory, from the *plan* that describes it. Missing
+//! files are made, matching files are kept, and conflicts are refused.
 //!
 //! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan makes nothing. Only
 //! bundles, the state files in `bundle/`, unedited configurations and renewed certificates are ever replaced.

@@ -1,4 +1,4 @@
-//! Renews the certificates that the root has signed: those of the regions' CAs, and of the keys that sign the *bundle*, the fabric's rules.
+//! Renews the certificates that the root has signed: those of the regions' CAs, and of the keys that sign the bundle.
 //!
 //! Keys and the start of validity stay. So all leaves and bundles stay valid under the new certificates.
 

@@ -1,4 +1,4 @@
-//! Describes the differences between two *bundles*, the signed rules of a fabric, as lines of text. Version and dates are ignored.
+//! Describes the differences between two bundles as lines of text. Version and dates are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

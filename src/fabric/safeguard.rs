@@ -2,8 +2,8 @@
 //! administrator.
 //!
 //! Both can be far consequences of a change. For example, the removal of a region takes its administrators, and the rules that they have
-//! made end with the last of them. So this module does not look at the change. It compares the signed rules (*bundle*) in force with
-//! those that are about to be signed.
+//! made end with the last of them. So this module does not look at the change. It compares the bundle in force with those that are about to
+//! be signed.
 
 use std::fmt;
 

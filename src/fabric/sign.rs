@@ -1,4 +1,4 @@
-//! Signs a *bundle*, the rules that brokers enforce, again: the same contents with the next version and new dates.
+//! Signs a bundle again: the same contents with the next version and new dates.
 //!
 //! Sections keep their exact bytes, so that brokers need only the new head. The bundles in the brokers' directories are
 //! renewed, too, and keep their own selection of sections.

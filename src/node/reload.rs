@@ -1,5 +1,5 @@
-//! Updates a running broker without a restart. It applies its own changed configuration, and newer *bundles* (the fabric's signed
-//! rules) from files, operators or other brokers.
+//! Updates a running broker without a restart. It applies its own changed configuration, and newer bundles from files, operators or other
+//! brokers.
 //!
 //! Every update is read, verified and prepared before anything changes. A refused update has no effect. A newer bundle is stored,
 //! and then applied to all connections: those of clients and of brokers are checked again. An *edge*, a link between two brokers,

@@ -1,5 +1,4 @@
-//! Decides whom a broker trusts. It verifies certificates against the roots and the *bundle*, the fabric's signed rules, and builds
-//! the TLS configurations.
+//! Decides whom a broker trusts. It verifies certificates against the roots and the bundle, and builds the TLS configurations.
 //!
 //! [`Trust`] is immutable. Each *trust epoch*, the time between two changes, has one value, which all listeners and diallers use. A
 //! change of the bundle creates a new value, and existing connections are checked against it. Every principal comes from a chain

@@ -1,5 +1,4 @@
-//! Simulates how brokers spread new *bundles*, the signed rules that they enforce. A bundle has a *head* for all brokers, and a
-//! *section* for each tenant.
+//! Simulates how brokers spread new bundles. A bundle has a *head* for all brokers, and a *section* for each tenant.
 //!
 //! The brokers are joined by control streams with delay. The fabric signs newer versions at random times, operators install them on
 //! some brokers, and malicious peers send false bundles.

@@ -1,5 +1,5 @@
-//! Encodes and decodes the *bundle*, the fabric's signed rules: its *head* for all brokers, its *section* for each tenant, the
-//! bundle file, and requests to change a section.
+//! Encodes and decodes the bundle: its *head* for all brokers, its *section* for each tenant, the bundle file, and requests to change a
+//! section.
 //!
 //! Decoding returns checked names or an error. It consumes every byte, and its memory is limited in advance. Signatures
 //! and digests cover the stored bytes, so nothing is encoded again for a comparison. This module verifies no signature

@@ -1,5 +1,5 @@
-//! Waits until the brokers have fetched a change of the fabric's signed rules (*bundle*), and reports those that have not. It also
-//! ends the enrolment tokens that the change has made invalid.
+//! Waits until the brokers have fetched a change of the bundle, and reports those that have not. It also ends the enrolment tokens that the
+//! change has made invalid.
 
 use std::process::ExitCode;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! `glocal fabric show`: prints the contents of a *bundle*, a fabric's signed rules, as text or as JSON.
+//! `glocal fabric show`: prints the contents of a bundle as text or as JSON.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,5 +1,4 @@
-//! Stores what each broker last reported when it fetched its *bundle* (the signed rules) from the controller, in
-//! `brokers/<region>/<name>.json`.
+//! Stores what each broker last reported when it fetched its bundle from the controller, in `brokers/<region>/<name>.json`.
 //!
 //! Commands read these files to learn which brokers have a change, and which extensions of sections they know. `<name>.pem` beside
 //! a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants. The empty file

@@ -1,5 +1,5 @@
-//! Detects that the controller's files were restored from a backup. A *bundle* (the fabric's signed rules) that is made from such files
-//! could undo revocations, and bring back removed tenants.
+//! Detects that the controller's files were restored from a backup. A bundle that is made from such files could undo revocations, and bring
+//! back removed tenants.
 //!
 //! There are two signs. Before the controller has heard a neighbour, the directory is a *copy*: the file `stamp` no longer has the inode
 //! and time of change of `bundle/salt`. Afterwards it is *outdated*: the bundle in force has contents that its last apply lacks.

@@ -1,7 +1,7 @@
 //! Puts revocations into force in every state of the controller's directory, and keeps them there.
 //!
-//! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest *bundle* (the
-//! signed rules) is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
+//! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest bundle is
+//! [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
 
 use glocal_core::access::bundle::{Bundle, Holding, Piece};
 use glocal_core::name::TenantId;

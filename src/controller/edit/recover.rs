@@ -1,4 +1,4 @@
-//! Writes into a restored *plan* what the newest *bundle* (the signed rules) has beyond it.
+//! Writes into a restored *plan* what the newest bundle has beyond it.
 //!
 //! Only what differs is written, so comments and patterns stay. A bundle lacks the roles, ports and hosts of brokers, the direction of
 //! edges, and the real names of tenants. [`Recovered::to_check`] lists each guess.

@@ -1,7 +1,7 @@
 //! Gives a restored controller back what it has lost: revocations, and the newest rules of tenants.
 //!
-//! A controller never lifts a revocation on purpose. But it can sign a newer *bundle* (the signed rules) without one, and bridges spread
-//! that before this broker calls. So the broker keeps a *witness* in `state_dir`: the last bundle that had all revocations it has seen.
+//! A controller never lifts a revocation on purpose. But it can sign a newer bundle without one, and bridges spread that before this broker
+//! calls. So the broker keeps a *witness* in `state_dir`: the last bundle that had all revocations it has seen.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Handles the HTTP requests with which a broker fetches its *bundle* (the signed rules) and its peers' addresses, and a client fetches the
-//! addresses of its brokers.
+//! Handles the HTTP requests with which a broker fetches its bundle and its peers' addresses, and a client fetches the addresses of its
+//! brokers.
 //!
 //! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here, which is
 //! answered when its files change. A broker with a metered edge asks for an answer at once, and then *rests*: it stops polling for a while.

@@ -1,4 +1,4 @@
-//! Tracks each broker's long poll for its *bundle*, the signed rules, and diagnoses duplicate broker names and blocked UDP from it.
+//! Tracks each broker's long poll for its bundle, and diagnoses duplicate broker names and blocked UDP from it.
 //!
 //! A broker has one request open at a time. So a request that is replaced while its sender still listens shows two brokers with one
 //! name. And a broker that keeps calling over TCP while its edge stays silent shows that UDP does not pass.

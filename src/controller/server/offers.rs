@@ -1,4 +1,4 @@
-//! Makes the answer to a broker's request for its *bundle* (the signed rules) and its settings.
+//! Makes the answer to a broker's request for its bundle and its settings.
 //!
 //! Bridges bring most bundles first. So a request names the digest of the file that its broker holds, and the answer has only a patch
 //! against that. The tag has one digest of the settings and one of the file. A request can thus show that it lacks nothing.

@@ -1,4 +1,4 @@
-//! Handles the HTTP request with which a broker gives a *bundle* (the signed rules) back to a controller that was restored.
+//! Handles the HTTP request with which a broker gives a bundle back to a controller that was restored.
 //!
 //! The bundle proves itself by its signature. So a stolen broker can only remind the controller of what the fabric has signed.
 

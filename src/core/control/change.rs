@@ -1,5 +1,5 @@
-//! Updates the routing state of a running broker when a newer *bundle* (the signed rules) arrives, or when an *edge* (a connection
-//! to another broker) may carry other tenants.
+//! Updates the routing state of a running broker when a newer bundle arrives, or when an *edge* (a connection to another broker) may carry
+//! other tenants.
 //!
 //! Removed rights end in the same commit: afterwards nothing is routed, sent or accepted by the older bundle. New rights take
 //! effect edge by edge, when both ends have agreed. Unchanged tenants keep their lanes and tables.

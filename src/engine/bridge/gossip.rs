@@ -1,5 +1,5 @@
-//! Spreads newer versions of the *bundle*, the fabric's signed rules, between neighbouring brokers. A bundle has a *head* for all brokers,
-//! and one *section* for each tenant.
+//! Spreads newer versions of the bundle between neighbouring brokers. A bundle has a *head* for all brokers, and one *section* for each
+//! tenant.
 //!
 //! Each connection between brokers runs one such state machine on its control stream.
 //!

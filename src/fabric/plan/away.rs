@@ -1,5 +1,5 @@
-//! Derives the minimum lifetimes of certificates and of the *bundle* (the signed rules) from the plan's key `away_days`: the longest
-//! network partition (*cut*) that a broker and its clients must outlast.
+//! Derives the minimum lifetimes of certificates and of the bundle from the plan's key `away_days`: the longest network partition (*cut*)
+//! that a broker and its clients must outlast.
 //!
 //! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its validity is left. The
 //! holder of a certificate renews it when at least three tenths are left. In both cases, the remaining validity must be as long as the cut.

@@ -1,5 +1,4 @@
-//! Parses and writes the TOML file for `glocal tenant`. It holds the part of the signed rules (the *bundle*) that a tenant's administrators
-//! may change.
+//! Parses and writes the TOML file for `glocal tenant`. It holds the part of the bundle that a tenant's administrators may change.
 //!
 //! Its tables are those of a plan, without the keys that name the tenant. The file can also declare streams, which the caller reads.
 

@@ -1,5 +1,5 @@
-//! Reads and writes frames on the QUIC control stream between two brokers. It carries hellos, allowed tenants, link state and the
-//! *bundle*, the fabric's signed rules. It has the highest priority and small frames.
+//! Reads and writes frames on the QUIC control stream between two brokers. It carries hellos, allowed tenants, link state and the bundle.
+//! It has the highest priority and small frames.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

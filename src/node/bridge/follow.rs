@@ -1,5 +1,4 @@
-//! Applies changes to a live connection between two brokers (*bridge*): new sets of allowed tenants, and new versions of the
-//! *bundle*, the fabric's signed rules.
+//! Applies changes to a live connection between two brokers (*bridge*): new sets of allowed tenants, and new versions of the bundle.
 //!
 //! This runs in the task of the control stream. A set is applied before it is announced, so the peer never sends messages of a
 //! tenant that is not accepted yet. A bundle's head (its common part) and sections (one for each tenant) are verified exactly as at

@@ -1,5 +1,5 @@
-//! Opens and closes the tenants whose streams this broker stores, as the signed rules (*bundle*) assign them, and subscribes to the
-//! subjects of their streams.
+//! Opens and closes the tenants whose streams this broker stores, as the bundle assigns them, and subscribes to the subjects of their
+//! streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

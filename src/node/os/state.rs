@@ -1,5 +1,5 @@
-//! Locks a broker's state directory, and keeps numbers in it across restarts. The *incarnation*, which grows with each start, is
-//! stored before it is used. The version of a *bundle*, the fabric's signed rules, is reserved before the bundle is signed.
+//! Locks a broker's state directory, and keeps numbers in it across restarts. The *incarnation*, which grows with each start, is stored
+//! before it is used. The version of a bundle is reserved before the bundle is signed.
 
 use std::fs::{File, TryLockError};
 use std::io::{Error, ErrorKind, Read};

@@ -1,5 +1,5 @@
-//! Lets a tenant's administrators change its *section*, the tenant's part of the signed rules (*bundle*). The *re-signer*, the
-//! broker that holds the signing key, verifies and signs these changes.
+//! Lets a tenant's administrators change its *section*, the tenant's part of the bundle. The *re-signer*, the broker that holds the signing
+//! key, verifies and signs these changes.
 //!
 //! Each tenant with administrators has a [`responder`], which receives their requests over the mesh. Changes wait here. Once a second,
 //! [`Reloader::administer`] checks them against the sections in force, and signs all of them as one new bundle. So tenants cannot

@@ -1,4 +1,4 @@
-//! Reloads the configured file of the *bundle*, the fabric's signed rules, and decides if the file counts as refused.
+//! Reloads the configured file of the bundle, and decides if the file counts as refused.
 
 use crate::context::Context;
 use crate::reloader::{Refused, Reloader};

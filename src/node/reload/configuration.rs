@@ -1,4 +1,4 @@
-//! Reloads the files of a running broker: its configuration, its certificate and its *bundle*, the fabric's signed rules.
+//! Reloads the files of a running broker: its configuration, its certificate and its bundle.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Signs the *bundle*, the fabric's rules, again before it expires. Only the broker that the bundle names as its *re-signer* does
-//! this.
+//! Signs the bundle again before it expires. Only the broker that the bundle names as its *re-signer* does this.
 //!
 //! `glocal_core::access::bundle::resign` decides the time and the contents. This module ensures that no crash harms the fabric.
 //! It verifies the current bundle again, reserves the next version on disk, and signs it. Then it verifies the result

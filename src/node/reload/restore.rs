@@ -1,5 +1,5 @@
-//! Restores the changes that tenants' administrators have made to their rules, if an operator's newer *bundle* (the fabric's signed
-//! rules) lacks them. It signs them again (`glocal_core::access::bundle::TenantChanges`).
+//! Restores the changes that tenants' administrators have made to their rules, if an operator's newer bundle lacks them. It signs them
+//! again (`glocal_core::access::bundle::TenantChanges`).
 
 use std::sync::Arc;
 

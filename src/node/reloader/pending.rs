@@ -1,5 +1,5 @@
-//! Tracks failed reloads: refused files, and *bundles* (the fabric's signed rules) that could not be stored. The broker retries
-//! them, because a missing file may arrive later.
+//! Tracks failed reloads: refused files, and bundles that could not be stored. The broker retries them, because a missing file may arrive
+//! later.
 
 use glocal_core::limits::{RELOAD_RETRY_MS_MAX, RELOAD_RETRY_MS_MIN};
 use glocal_core::time::Time;

@@ -1,4 +1,4 @@
-//! Checks that a connected client is still admitted, after a change of the signed rules (*bundle*) or the expiry of a certificate.
+//! Checks that a connected client is still admitted, after a change of the bundle or the expiry of a certificate.
 
 use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;

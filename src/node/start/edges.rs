@@ -1,4 +1,4 @@
-//! Completes the configured *edges*, this broker's links to other brokers, from the *bundle*, the fabric's signed rules.
+//! Completes the configured *edges*, this broker's links to other brokers, from the bundle.
 
 use glocal_core::access::bundle::{Bundle, EdgeEntry};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};

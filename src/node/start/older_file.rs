@@ -1,5 +1,4 @@
-//! Decides if a file with an older *bundle* (the fabric's signed rules) than the one in force counts as refused, at the start and
-//! at each reload.
+//! Decides if a file with an older bundle than the one in force counts as refused, at the start and at each reload.
 //!
 //! Such a file is normal: one broker, the *re-signer*, renews bundles, and neighbours pass on newer ones. It counts as refused only
 //! if the operator expects contents from it that are not in force.

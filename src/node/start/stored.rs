@@ -1,5 +1,4 @@
-//! Finds the newest *bundle*, the fabric's signed rules, on disk. It combines the configured file with the copy that the broker
-//! keeps in `state_dir`.
+//! Finds the newest bundle on disk. It combines the configured file with the copy that the broker keeps in `state_dir`.
 
 use std::path::{Path, PathBuf};
 

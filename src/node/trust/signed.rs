@@ -1,5 +1,4 @@
-//! Verifies and decodes a file with a *bundle*, the fabric's signed rules. A bundle has a *head* for all brokers, and a *section*
-//! for each tenant.
+//! Verifies and decodes a file with a bundle. A bundle has a *head* for all brokers, and a *section* for each tenant.
 //!
 //! The order is fixed. A root verifies the certificate of the bundle key, and this key the stored bytes of the head. Only
 //! then is the head decoded. A section is decoded after its digest was checked. Except for the envelope, no unsigned data

@@ -1,5 +1,4 @@
-//! The private key with which this broker signs *bundles*, the fabric's rules, if it is the *re-signer*: the broker that renews
-//! them.
+//! The private key with which this broker signs bundles if it is the *re-signer*: the broker that renews them.
 //!
 //! The key's certificate is verified at the start, exactly as other brokers verify it in a bundle. An invalid one is
 //! therefore detected at once, and not when half of a bundle's validity has passed.

@@ -1,5 +1,5 @@
-//! Checks that all simulated brokers end with the newest *bundle* of signed rules once changes have stopped, and that each connection
-//! carries exactly the allowed tenants.
+//! Checks that all simulated brokers end with the newest bundle once changes have stopped, and that each connection carries exactly the
+//! allowed tenants.
 
 use super::{World, key};
 use crate::oracle::{Violation, ensure};

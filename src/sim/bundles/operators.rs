@@ -1,4 +1,4 @@
-//! Simulates operators who install files with signed rules (*bundles*) on brokers, and change the brokers' configurations.
+//! Simulates operators who install files with bundles on brokers, and change the brokers' configurations.
 
 use std::collections::BTreeSet;
 

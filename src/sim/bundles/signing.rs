@@ -1,5 +1,4 @@
-//! Simulates the signing of new versions of the *bundle*, the rules that brokers enforce. It sometimes signs two bundles with the
-//! same version.
+//! Simulates the signing of new versions of the bundle. It sometimes signs two bundles with the same version.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The legacy encoding of the *bundle* (the fabric's signed rules): the layout that its head and sections had in release ccba7be.
+//! The legacy encoding of the bundle: the layout that its head and sections had in release ccba7be.
 //!
 //! It has no addresses for clients, ids of sections, administrators or streams, and its grants never expire. Both layouts
 //! begin with form 1, so a reader tries the second layout first. Heads are still written in this layout: a renewal keeps

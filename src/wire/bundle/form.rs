@@ -1,4 +1,4 @@
-//! Binary encoding of the types in a *bundle*, the fabric's signed rules. One list of fields defines how a type is both written and read.
+//! Binary encoding of the types in a bundle. One list of fields defines how a type is both written and read.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;

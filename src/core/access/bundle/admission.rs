@@ -1,5 +1,5 @@
-//! Decides whether a verified certificate may connect, as a client or as a broker. The *bundle*, the fabric's signed rules, lists
-//! the allowed issuers and the revoked certificates.
+//! Decides whether a verified certificate may connect, as a client or as a broker. The bundle lists the allowed issuers and the revoked
+//! certificates.
 //!
 //! The caller has verified the signatures, and takes the issuer from the verified path. Every function refuses unless an entry of
 //! the bundle allows the leaf.

@@ -1,5 +1,5 @@
-//! Validates a *bundle*, the fabric's signed rules, and indexes it for lookups. It is assembled from the *head*, which all brokers
-//! hold, and the tenants' *sections* that this broker has.
+//! Validates a bundle, and indexes it for lookups. It is assembled from the *head*, which all brokers hold, and the tenants' *sections*
+//! that this broker has.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;

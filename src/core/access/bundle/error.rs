@@ -1,4 +1,4 @@
-//! Validation errors of a *bundle*, the fabric's signed rules. Each names the invariant that the contents break.
+//! Validation errors of a bundle. Each names the invariant that the contents break.
 
 use crate::access::identity::KeyId;
 use crate::name::{Label, NodeId, TenantId};

@@ -1,5 +1,5 @@
-//! Tracks which parts of the *bundle*, the fabric's signed rules, are in force at a running broker. These are the signed *head*,
-//! the tenants' *sections* that it lists, and older sections whose new version has not arrived.
+//! Tracks which parts of the bundle are in force at a running broker. These are the signed *head*, the tenants' *sections* that it lists,
+//! and older sections whose new version has not arrived.
 //!
 //! The caller verifies signatures and digests. This module keeps the original bytes, and decides which sections are in force and
 //! which may be sent over an edge.

@@ -1,4 +1,4 @@
-//! Compares an older *bundle* (the fabric's signed rules) with the one in force, to find contents of the older one that do not apply.
+//! Compares an older bundle with the one in force, to find contents of the older one that do not apply.
 //!
 //! A broker's bundle file is usually older than its bundle in force, because the re-signer (the broker that signs it again before
 //! it expires) renews only the latter. This is harmless as long as the contents of the file are in force.

@@ -1,5 +1,4 @@
-//! Decides when the *bundle*, the fabric's signed rules, must be signed again before it expires, and with which version. The broker
-//! that does this is the *re-signer*.
+//! Decides when the bundle must be signed again before it expires, and with which version. The broker that does this is the *re-signer*.
 //!
 //! This module signs nothing itself. A renewed head differs from the old one only in version and dates, and in sections that their
 //! tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in force, and than every

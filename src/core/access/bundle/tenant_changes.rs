@@ -1,4 +1,4 @@
-//! Detects and restores the changes of tenants' administrators that a newer *bundle* (the fabric's signed rules) would undo.
+//! Detects and restores the changes of tenants' administrators that a newer bundle would undo.
 //!
 //! An operator signs without contact to a broker, so the new bundle can have an older revision of a tenant's part than the brokers.
 //! Every broker notices this. The re-signer puts the tenant's part into the operator's section, and signs the result.

@@ -1,5 +1,5 @@
-//! Assigns version numbers to *bundles*, the fabric's signed rules. The operator's versions must not collide with those of the
-//! *re-signer*, the broker that renews the signature.
+//! Assigns version numbers to bundles. The operator's versions must not collide with those of the *re-signer*, the broker that renews the
+//! signature.
 //!
 //! The operator and the re-signer both sign bundles, and the operator does not know the re-signer's last version. They therefore
 //! use different numbers. The re-signer adds 1 to the version in force. The operator signs version 1 first, and then multiples of

@@ -1,4 +1,4 @@
-//! Finds the certificates and *bundles* (signed rules) that would expire while a broker is offline for `away_days`.
+//! Finds the certificates and bundles that would expire while a broker is offline for `away_days`.
 
 use glocal_core::access::bundle::{Bundle, Head};
 use glocal_core::access::identity::LeafName;

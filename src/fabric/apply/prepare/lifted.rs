@@ -1,4 +1,4 @@
-//! Reports the certificate revocations that earlier *bundles* (the signed rules) have, but the fabric's *plan*, their source file, lacks.
+//! Reports the certificate revocations that earlier bundles have, but the fabric's *plan*, their source file, lacks.
 //!
 //! A plan from a backup, or one without `administrators`, lifts revocations although nobody meant to. The opposite happens, too: once
 //! a tenant's administrators have changed its section, its revocations stay whatever the plan says.

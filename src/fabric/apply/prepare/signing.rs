@@ -1,5 +1,4 @@
-//! Builds and signs the *bundle*, the rules that brokers enforce, when a fabric's plan is applied. It also reads earlier bundles, and
-//! provides the signing keys.
+//! Builds and signs the bundle when a fabric's plan is applied. It also reads earlier bundles, and provides the signing keys.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

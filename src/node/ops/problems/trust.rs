@@ -1,4 +1,4 @@
-//! Finds problems in certificates and in the signed rules (*bundle*).
+//! Finds problems in certificates and in the bundle.
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::shell_word;

@@ -1,8 +1,7 @@
 //! Runs an MQTT session after its connection has ended: it publishes the will, waits in memory for its client (is *parked*), or
 //! passes to a new connection.
 //!
-//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the signed rules (*bundle*) no
-//! longer admit that.
+//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the bundle no longer admits that.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
