@@ -349,9 +349,10 @@ send_readings() {
 is_current() { same "$(on hq stream info readings --json | jq -r --arg site "$1" '.sites[] | select(.site == $site) | .state')" current; }
 
 # Each reading of the file 'wanted' is in the table with its site, its sender, and a time between its sending and its acknowledgement.
-# No reading at all is there twice.
+# No reading is there twice. Those of 'largest_reading' are left out.
 table_has_wanted() {
-    sql "SELECT convert_from(payload, 'UTF8'), time_ns / 1000000, site, sender FROM glocal_messages" >"$RUN/found" || return 1
+    sql "SELECT convert_from(payload, 'UTF8'), time_ns / 1000000, site, sender FROM glocal_messages
+         WHERE length(payload) < 100" >"$RUN/found" || return 1
     awk -F '[ |]' '
         FILENAME ~ /found$/ { twice += $1 in time; time[$1] = $2; from[$1] = $3 " " $4; next }
         { all++; split($1, sent, "-") }
@@ -401,13 +402,15 @@ lose_disk() {
 
 # The home adds headers to each reading. The largest one that a site takes must still reach the table.
 largest_reading() {
-    local taken=1000000 refused=1100000 size
+    local limit taken refused size
+    limit=$(on office whoami --json | jq .max_payload)
+    taken=$((limit - 1000)) refused=$((limit + 2))
     while [ $((refused - taken)) -gt 1 ]; do
         size=$(((taken + refused) / 2))
         head -c "$size" /dev/zero | tr '\0' x >"$RUN/large"
         if publish east -f "$RUN/large"; then taken=$size; else refused=$size; fi
     done
-    must 'the search has found the limit' test "$taken" -gt 1000000 -a "$refused" -lt 1100000
+    must 'the search has found the limit' test "$taken" -gt $((limit - 1000)) -a "$taken" -le "$limit"
     check "the largest reading, of $taken B, arrives" eventually 60 has_payload_of "$taken"
 }
 

@@ -335,7 +335,8 @@ impl Config {
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Loaded, ConfigErrors> {
         let whole = |message: String| ConfigErrors::one(Problem::new(Location::file(file), "", message));
-        let bytes = glocal_files::read(file, CONFIG_BYTES_MAX).map_err(|error| whole(format!("cannot be read: {error}")))?;
+        let bytes =
+            glocal_files::read(file, CONFIG_BYTES_MAX).map_err(|error| whole(format!("cannot be read: {error}")))?;
         let text = glocal_settings::decode(&bytes, file)?;
         let mut loaded = compile(&text, file, overrides, env)?;
         fetched::complete(&mut loaded.config);
@@ -427,7 +428,6 @@ pub fn environment() -> Vec<(String, String)> {
         .filter(|(name, _)| name.starts_with(walk::GLOCAL_PREFIX) || name.starts_with(walk::CRESCO_PREFIX))
         .collect()
 }
-
 
 #[cfg(test)]
 mod tests;

@@ -101,7 +101,9 @@ impl SecretSource {
             Self::Inline(secret) => Ok(secret.clone()),
             Self::File(path) => {
                 let not_text = |_| std::io::Error::new(std::io::ErrorKind::InvalidData, "is not UTF-8 text");
-                let decoded = glocal_core::text::decode(&glocal_files::read(path, glocal_core::limits::CONFIG_BYTES_MAX)?).map_err(not_text)?;
+                let decoded =
+                    glocal_core::text::decode(&glocal_files::read(path, glocal_core::limits::CONFIG_BYTES_MAX)?)
+                        .map_err(not_text)?;
                 Ok(Secret::new(decoded.text))
             }
         }

@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-
 /// Name of the file in the state directory.
 const FILE: &str = "stream-subjects";
 

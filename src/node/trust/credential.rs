@@ -20,7 +20,6 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-
 /// Error of a certificate or key file.
 #[derive(Debug)]
 pub struct CredentialError {

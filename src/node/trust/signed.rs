@@ -16,7 +16,6 @@ use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots, sha256};
 use glocal_wire::bundle::{BundleCodecError, EarlierSections, Envelope, decode_section};
 
-
 /// Reason why a bundle file is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleFileError {
