@@ -300,7 +300,7 @@ impl Control {
         state.reset(true);
         state.peer_incarnation = peer_incarnation;
         // With a connection for each tenant, lists arrive one by one or not at all. So each is awaited separately.
-        let is_metered = state.edge.is_metered();
+        let pace = state.edge.pace();
         let is_dedicated = state.edge.is_dedicated();
         if is_dedicated {
             state.complete = true;
@@ -309,7 +309,7 @@ impl Control {
 
         // Drops changes for the previous bridge. They are part of the full lists.
         self.presence.interrupt(edge, None);
-        self.mesh.topology.set_metered(edge, is_metered);
+        self.mesh.topology.set_pace(edge, pace);
         self.mesh.topology.edge_up(edge);
         self.reroute();
         self.presence.announce_exclusions(&self.mesh, edge);

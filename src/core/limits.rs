@@ -590,6 +590,10 @@ pub const PRESENCE_END_MS: u64 = 1_000;
 pub const PRESENCE_COMPARE_MS: u64 = 10_000;
 /// Maximum number of tenants whose digests are sent in one exchange. The next exchange continues with the following tenants.
 pub const PRESENCE_SUMS_MAX: usize = 2_048;
+/// Number of ticks, of about one second each, after which a broker proposes a new epoch for an edge whose agreement has become void.
+pub const LINK_PATIENCE_TICKS: u32 = 2;
+/// The same for a new bridge that is calm or metered, whose later waits double up to this. A hub that has just started can answer this late.
+pub const LINK_PATIENCE_TICKS_MAX: u32 = 16;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;
 /// Maximum number of records that a broker lists for a neighbour, so that it does not get them again: they fill one control frame.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use crate::access::bundle::Head;
 use crate::limits::LINK_COST_MAX;
-use crate::mesh::edge::EdgeKey;
+use crate::mesh::edge::{EdgeKey, Pace};
 use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::{BrokerIndex, Brokers};
 use crate::name::Label;
@@ -30,6 +30,7 @@ mod inventory;
 mod notice;
 mod observer;
 mod own;
+mod patience;
 mod record;
 mod review;
 mod silence;
@@ -40,6 +41,7 @@ pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
 pub use notice::SilenceNotice;
 pub use observer::Observer;
+use patience::Patience;
 pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
 
 /// Item that is announced to a neighbour.
@@ -139,8 +141,10 @@ struct OwnEdge {
     seeks_detour: bool,
     /// Time at which routes last returned to this bridge after a silence.
     returned: Option<Time>,
-    /// True if the two ends had not agreed on the state of the edge at the last tick.
-    disagrees: bool,
+    /// Pace of the current or next bridge.
+    pace: Pace,
+    /// Wait for the two ends to agree on the state of the edge.
+    patience: Patience,
     /// Items that the neighbour must still receive.
     dirty: BTreeSet<Item>,
     /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
@@ -340,7 +344,8 @@ impl Topology {
             is_silent: false,
             seeks_detour: false,
             returned: None,
-            disagrees: false,
+            pace: Pace::Fast,
+            patience: Patience::new(Pace::Fast),
             dirty: BTreeSet::new(),
             inventory: Vec::new(),
             has_compared: false,
@@ -376,6 +381,8 @@ impl Topology {
             own.place = self.names.get(&own.name).copied().unwrap_or(places);
             // Indexes have changed. The comparison of digests finds the records that were not sent.
             own.dirty.clear();
+            // The newer bundle may admit a peer whose consent was refused.
+            own.patience.shorten();
             own.last_digest.iter_mut().for_each(LastDigest::forget);
         }
         self.compared = None;
@@ -576,8 +583,11 @@ impl Topology {
 
     /// Adopts a verified or own state, and passes it on.
     fn adopt(&mut self, place: usize, state: LinkState, from: Option<EdgeKey>) {
-        if matches!(state, LinkState::Up { .. }) {
+        if let LinkState::Up { epoch, .. } = state {
             self.note_up(place);
+            for own in self.own_edges.values_mut().filter(|own| own.place == place && own.epoch == Some(epoch)) {
+                own.patience.note_agreement();
+            }
         }
         if let Some(edge) = self.edges.get_mut(place) {
             edge.state = Some(state);

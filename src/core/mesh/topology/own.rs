@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use super::{
     Consent, Digest, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge,
-    Topology,
+    Patience, Topology,
 };
 use crate::limits::{
     LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS, TUNNEL_METRIC,
 };
-use crate::mesh::edge::EdgeKey;
+use crate::mesh::edge::{EdgeKey, Pace};
 use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
 use crate::time::Time;
@@ -25,10 +25,11 @@ impl Topology {
         }
     }
 
-    /// Notes whether an edge's next bridge is metered.
-    pub(crate) fn set_metered(&mut self, key: EdgeKey, is_metered: bool) {
+    /// Notes the pace of an edge's next bridge.
+    pub(crate) fn set_pace(&mut self, key: EdgeKey, pace: Pace) {
         if let Some(own) = self.own_edges.get_mut(&key) {
-            own.last_digest = is_metered.then(LastDigest::default);
+            own.pace = pace;
+            own.last_digest = (pace == Pace::Metered).then(LastDigest::default);
         }
     }
 
@@ -49,7 +50,7 @@ impl Topology {
         own.is_silent = false;
         own.returned = None;
         own.first_epoch = None;
-        own.disagrees = false;
+        own.patience = Patience::new(own.pace);
         own.epoch = None;
         own.proposed = proposed;
         own.rtts.clear();
@@ -269,22 +270,25 @@ impl Topology {
 
     /// Proposes a later epoch if the bridge is up but its edge is not: one end has announced it as down, or the last
     /// agreement is void. The answer to the last proposal may still be on its way, so a void agreement counts only
-    /// after two ticks.
+    /// after a wait.
     pub(super) fn propose_again(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| !own.is_silent) else { return };
         let state = self.edges.get(own.place).and_then(|edge| edge.state.as_ref());
         let is_up = matches!(state, Some(LinkState::Up { epoch, .. }) if own.epoch == Some(*epoch));
         let is_over =
             matches!(state, Some(LinkState::Down { epoch, .. }) if own.epoch.is_some_and(|own| *epoch >= own));
-        let disagreed = std::mem::replace(&mut own.disagrees, !is_up);
-        if is_up || !(is_over || disagreed) || self.is_held(key) {
+        if is_up {
+            return;
+        }
+        let has_waited = own.patience.tick();
+        if !(is_over || has_waited) || self.is_held(key) {
             return;
         }
         let Some(proposed) = self.next_epoch(key) else { return };
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.proposed = proposed;
             own.epoch = Some(proposed);
-            own.disagrees = false;
+            own.patience.note_proposal();
             let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric() };
             own.messages.push(LinkMessage::Neighbour(message));
         }

@@ -47,8 +47,8 @@ fn no_site_hears_of_the_bridges_that_ended_with_the_hub() {
     (0..SITES).for_each(|edge| mesh.set(edge, true));
     // The hub is so busy that it proposes again before it reads the answers.
     while (0..SITES).fold(false, |any, edge| mesh.step(edge, 0) | any) {}
-    for millis in [1_000, 2_000] {
-        mesh.node(0).tick(Time::from_millis(millis), millis);
+    for second in 1..=u64::from(crate::limits::LINK_PATIENCE_TICKS) {
+        mesh.node(0).tick(Time::from_millis(second * 1_000), second * 1_000);
     }
     while (0..SITES).fold(false, |any, edge| mesh.step(edge, 1) | any) {}
     assert!(!mesh.node(0).edges.iter().any(|edge| matches!(edge.state, Some(LinkState::Down { .. }))));
@@ -58,7 +58,7 @@ fn no_site_hears_of_the_bridges_that_ended_with_the_hub() {
 #[test]
 fn a_metered_edge_compares_digests_when_they_rest_or_are_overdue() {
     let mut mesh = star();
-    mesh.node(1).set_metered(key(0), true);
+    mesh.node(1).set_pace(key(0), Pace::Metered);
     let mut compares_at = |millis: u64, flaps: bool| {
         if flaps {
             mesh.set(1, false);
@@ -72,4 +72,22 @@ fn a_metered_edge_compares_digests_when_they_rest_or_are_overdue() {
     let overdue = 3 * period + crate::limits::METERED_REST_MS;
     let rounds = [(period, true), (2 * period, true), (3 * period, false), (4 * period, false), (overdue, true)];
     assert_eq!(rounds.map(|(millis, flaps)| compares_at(millis, flaps)), [false, false, true, false, true]);
+}
+
+#[test]
+fn a_calm_edge_comes_up_although_each_answer_takes_five_seconds() {
+    let mut mesh = Mesh::new(2, &[[0, 1]]);
+    (0..2).for_each(|end| mesh.node(end).set_pace(key(0), Pace::Calm));
+    mesh.set(0, true);
+    let mut late = VecDeque::from(vec![Vec::new(); 5]);
+    for second in 1..=30 {
+        late.push_back(mesh.node(1).take(key(0), usize::MAX));
+        for message in late.pop_front().unwrap() {
+            mesh.node(0).on_message(key(0), message).unwrap();
+        }
+        while mesh.step(0, 0) {}
+        mesh.tick(second * 1_000);
+        // The first answer counts, so routes change only once.
+        assert_eq!(mesh.node(0).order_of(&label("e0")), (second > 6).then_some((10, false, 0)), "{second} s");
+    }
 }

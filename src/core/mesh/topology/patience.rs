@@ -1,0 +1,46 @@
+//! Decides how long a broker waits for its neighbour to agree on an edge's epoch, before it proposes another one.
+//!
+//! A new proposal voids the answer to the last one, and each round sends two records to all brokers. A hub that has just started answers
+//! its sites only after seconds. So an edge that is calm or metered waits long at first, and doubles each later wait.
+
+use crate::limits::{LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};
+use crate::mesh::edge::Pace;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patience {
+    waited_ticks: u32,
+    limit_ticks: u32,
+    longest_ticks: u32,
+}
+
+impl Patience {
+    /// Returns the wait of a new bridge.
+    pub(super) const fn new(pace: Pace) -> Self {
+        let longest_ticks = match pace {
+            Pace::Fast => LINK_PATIENCE_TICKS,
+            Pace::Calm | Pace::Metered => LINK_PATIENCE_TICKS_MAX,
+        };
+        Self { waited_ticks: 0, limit_ticks: longest_ticks, longest_ticks }
+    }
+
+    /// Counts a tick without an agreement. Returns true if the wait is over.
+    pub(super) const fn tick(&mut self) -> bool {
+        self.waited_ticks = self.waited_ticks.saturating_add(1);
+        self.waited_ticks >= self.limit_ticks
+    }
+
+    pub(super) fn note_proposal(&mut self) {
+        self.waited_ticks = 0;
+        self.limit_ticks = (2 * self.limit_ticks).min(self.longest_ticks);
+    }
+
+    pub(super) const fn note_agreement(&mut self) {
+        self.waited_ticks = 0;
+        self.shorten();
+    }
+
+    /// Goes over to the shortest wait. The time that has passed still counts.
+    pub(super) const fn shorten(&mut self) {
+        self.limit_ticks = LINK_PATIENCE_TICKS;
+    }
+}
