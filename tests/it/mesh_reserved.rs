@@ -1,7 +1,6 @@
 //! Clients that open as many sessions and subscriptions as possible. Their tenant's memory limits them, and other tenants are not
 //! affected.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
