@@ -25,7 +25,7 @@ pub const SECRET_DIRECTORY: u32 = 0o700;
 /// Mode of other directories.
 pub const PUBLIC_DIRECTORY: u32 = 0o755;
 
-/// Reads a whole file. It stops just behind the limit, so a device without an end costs no more.
+/// Reads a whole file. It reads at most one byte beyond the limit, even from `/dev/zero`.
 ///
 /// # Errors
 /// The error of the file system, or [`io::ErrorKind::FileTooLarge`].
