@@ -12,6 +12,7 @@
 //!
 //! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
 
+mod aging;
 mod checkpoint;
 mod commit;
 mod compaction;
@@ -123,6 +124,8 @@ impl Files {
 struct Logged {
     /// Time of the first one.
     since: Option<Instant>,
+    /// Time at which a checkpoint was last found to free little.
+    reviewed_at: Option<Instant>,
     /// Their weight in rows, see [`crate::limits::LOGGED_MEMTABLES_MAX`].
     rows: u64,
     /// Bytes that they have written to segments.

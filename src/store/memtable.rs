@@ -102,6 +102,11 @@ impl Memtable {
         Some(range)
     }
 
+    /// Returns the deleted ranges with their spaces.
+    pub(crate) fn deletions(&self) -> impl Iterator<Item = (u64, KeyRange)> {
+        self.deleted.iter().map(|((space, start), end)| (*space, KeyRange::new(*start, *end)))
+    }
+
     /// Returns the spaces with rows, each at least once.
     pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
         self.rows.buckets().map(|(space, _)| space)
@@ -110,8 +115,8 @@ impl Memtable {
     /// Returns one edit for each space, in the order of the keys.
     pub(crate) fn to_edits(&self) -> Edits {
         let mut edits = BTreeMap::<u64, Edit>::new();
-        for ((space, start), end) in &self.deleted {
-            edits.entry(*space).or_default().deleted.push(KeyRange::new(*start, *end));
+        for (space, range) in self.deletions() {
+            edits.entry(space).or_default().deleted.push(range);
         }
         for (space, rows) in self.rows.buckets() {
             edits.entry(space).or_default().written.extend_from_slice(rows);

@@ -97,6 +97,11 @@ impl Memtables {
         self.active.unhidden(space, self.frozen.unhidden(space, range)?)
     }
 
+    /// Returns the deleted ranges of the active memtable.
+    pub(crate) fn deletions(&self) -> impl Iterator<Item = (u64, KeyRange)> {
+        self.active.deletions()
+    }
+
     pub(crate) fn spaces(&self) -> impl Iterator<Item = u64> {
         self.frozen.spaces().chain(self.active.spaces())
     }

@@ -3,7 +3,7 @@
 //! A commit is a checkpoint itself only if it creates the store, if the disk is full, or if it finds no room even after the running
 //! checkpoint. All other commits then wait for it.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use glocal_core::name::TenantId;
 use glocal_stream::load::Load;
@@ -13,7 +13,7 @@ use super::{Changes, Embedded, Files};
 use crate::StoreError;
 use crate::edit::{Edit, Edits};
 use crate::heads::{Entry, TenantHead};
-use crate::limits::{LOGGED_MEMTABLES_MAX, MEMTABLE_MS_MAX};
+use crate::limits::LOGGED_MEMTABLES_MAX;
 use crate::recent_heads::{self, head_row, mark_row};
 
 impl Embedded {
@@ -63,11 +63,8 @@ impl Embedded {
 
     /// Freezes the memtable if it has an old commit. Makes a checkpoint if one has failed, or if the disk needs the space of deleted rows.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
-        let state = self.with_files(|files| (files.logged.since, matches!(files.checkpoint, Checkpoint::Failed(_))));
-        let (since, has_failed) = state.unwrap_or_default();
-        if since.is_some_and(|since| since.elapsed() >= Duration::from_millis(MEMTABLE_MS_MAX)) {
-            self.hasten_checkpoint();
-        }
+        let has_failed = self.with_files(|files| matches!(files.checkpoint, Checkpoint::Failed(_))).unwrap_or(false);
+        self.freeze_if_old(Instant::now());
         if has_failed || self.is_full() { self.checkpoint() } else { Ok(()) }
     }
 

@@ -122,6 +122,14 @@ impl Snapshot<'_> {
         self.merge(space, ranges, bytes_max, &|row| ADDRESS_BYTES + row.value.len())
     }
 
+    /// Returns the space that the rows of a range take in the tables and segments. It stops counting at `bytes_max`.
+    pub(crate) fn size(&self, space: u64, range: KeyRange, bytes_max: usize) -> Result<usize, StoreError> {
+        let separated = |row: &Row| Pointer::of_row(space, row.key, &row.value).map_or(0, Pointer::value_bytes);
+        let size = |row: &Row| ADDRESS_BYTES + row.value.len() + separated(row);
+        let Rows { rows, rest } = self.merge(space, &[range], bytes_max, &size)?;
+        Ok(if rest.is_empty() { rows.iter().map(size).sum() } else { bytes_max })
+    }
+
     fn merge(
         &self,
         space: u64,

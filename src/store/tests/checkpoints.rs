@@ -1,9 +1,13 @@
 //! Checkpoints beside the commits: the two memtables, and the two generations of the log.
 
+use std::time::{Duration, Instant};
+
 use glocal_stream::store::{KeyRange, Term};
 
 use super::{Image, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
-use crate::limits::{BEHIND_YIELD_US_MAX, BLOCK_BYTES, CHECKPOINT_YIELD_US_MAX};
+use crate::limits::{
+    BEHIND_YIELD_US_MAX, BLOCK_BYTES, CHECKPOINT_YIELD_US_MAX, Limits, MEMTABLE_MS_MAX, QUIET_MEMTABLE_MS_MAX,
+};
 
 /// Number of small commits that fill one generation of the log.
 const GENERATION: u64 = (SMALL.log_bytes / BLOCK_BYTES / 2) as u64;
@@ -143,4 +147,28 @@ fn a_segment_that_grows_during_a_checkpoint_gets_the_stamp_of_the_next_one() {
     let mut mixed = site.kill();
     mixed.files.extend(old.files.into_iter().filter(|(name, _)| !name.starts_with("streams.values")));
     refused(mixed.site(SMALL).store.own(&tenant("a")), "streams.values/1 is newer");
+}
+
+#[test]
+fn a_memtable_grows_old_only_if_its_checkpoint_would_free_little() {
+    // Each case has the size and the number of the stored rows, and how many of them are deleted.
+    for (bytes, rows, deleted, frees_much) in
+        [(100, 3000, 0, false), (100, 3000, 600, false), (100, 3000, 3000, true), (300_000, 2, 1, true)]
+    {
+        let site = Site::with(Limits::DEFAULT);
+        let stored: Vec<_> = (0..rows).map(|number| row(number, vec![1; bytes])).collect();
+        site.commit(writes("a", Term(0), &stored)).unwrap();
+        site.store.files().checkpoint().unwrap();
+        let began = Instant::now();
+        put(&site, 5000);
+        site.delete("a", 0..deleted);
+
+        let is_due_at = |time: Instant, ms| {
+            site.store.files().freeze_if_old(time + Duration::from_millis(ms));
+            site.is_checkpoint_due()
+        };
+        assert!(!is_due_at(began, MEMTABLE_MS_MAX - 1));
+        assert_eq!(is_due_at(Instant::now(), MEMTABLE_MS_MAX), frees_much, "{deleted} rows of {bytes} B");
+        assert!(is_due_at(Instant::now(), QUIET_MEMTABLE_MS_MAX));
+    }
 }

@@ -1,0 +1,46 @@
+//! Decides when a memtable that is not full gets a checkpoint.
+//!
+//! The log already keeps its commits safe, so an early checkpoint only gives the space of deleted rows back. It also writes far more
+//! than a commit, which wears the flash of a quiet site. So the memtable may grow old unless its checkpoint would free much.
+
+use std::time::{Duration, Instant};
+
+use super::{Embedded, Files};
+use crate::StoreError;
+use crate::limits::{MEMTABLE_MS_MAX, QUIET_FREED_BYTES_MAX, QUIET_MEMTABLE_MS_MAX};
+
+impl Embedded {
+    /// Freezes the memtable if it is too old at this time.
+    pub(crate) fn freeze_if_old(&self, now: Instant) {
+        let is_older = |time: Instant, ms| now.saturating_duration_since(time) >= Duration::from_millis(ms);
+        let review = |files: &mut Files| {
+            let logged = &mut files.logged;
+            let since = logged.since?;
+            if !is_older(logged.reviewed_at.unwrap_or(since), MEMTABLE_MS_MAX) {
+                return None;
+            }
+            logged.reviewed_at = Some(now);
+            // Only a checkpoint shows which entries of segments are dead.
+            Some(is_older(since, QUIET_MEMTABLE_MS_MAX) || logged.segment_bytes > 0)
+        };
+        let Ok(Some(is_overdue)) = self.with_files(review) else { return };
+        // The checkpoint deals with rows that cannot be read.
+        if is_overdue || self.frees_much().unwrap_or(true) {
+            self.hasten_checkpoint();
+        }
+    }
+
+    /// Returns true if the memtable's deletions free more than [`QUIET_FREED_BYTES_MAX`] in the tables and segments.
+    fn frees_much(&self) -> Result<bool, StoreError> {
+        let mut stored = self.snapshot()?;
+        let memtable = std::mem::take(&mut stored.view.memtable);
+        let mut left_bytes = QUIET_FREED_BYTES_MAX;
+        for (space, range) in memtable.deletions() {
+            match left_bytes.checked_sub(stored.size(space, range, left_bytes + 1)?) {
+                Some(bytes) => left_bytes = bytes,
+                None => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+}
