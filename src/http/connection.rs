@@ -27,6 +27,7 @@ use crate::failure::Failure;
 use crate::inflow::{Gate, Inflow};
 use crate::memory::Memory;
 use crate::pace::Watched;
+use crate::parts::side_by_side;
 
 /// Time that a client has to read the last answer while it still sends.
 const LINGER: Duration = Duration::from_secs(1);
@@ -47,7 +48,10 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: Du
                 serve_requests(&mut stream, link).await;
                 linger(&mut stream).await;
             };
-            tokio::join!(biased; requests, client_work);
+            let requests = pin!(requests);
+            let client_work = pin!(client_work);
+            let rest = side_by_side(requests, client_work).await;
+            rest.await;
         }
         Err(error) => {
             let failure = Failure::from(error);

@@ -11,7 +11,7 @@
 //! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
 //! | `memory`, `json`, `inflow`, `pace` | bounds on the memory and the time that a client can take |
 //! | `call`, `answer`, `date`, `handlers` | one request |
-//! | `dispatch`, `connection` | one connection |
+//! | `dispatch`, `connection`, `parts` | one connection |
 
 mod answer;
 mod call;
@@ -32,6 +32,7 @@ mod names;
 mod openapi;
 mod origin;
 mod pace;
+mod parts;
 mod range;
 mod reserved;
 mod route;
@@ -44,3 +45,4 @@ pub use call::Host;
 pub use connection::serve;
 pub use date::dated;
 pub use head::{HeadError, check_plain_head};
+pub use parts::{Part, side_by_side};

@@ -4,7 +4,7 @@
 //! work counts against the tenant's share of the processor. The session decides how long the connection lives.
 
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context as TaskContext, Poll, ready};
@@ -81,11 +81,8 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let now = context.clock.now();
     let pipe = Pipe { stream: far, served, has_stalled };
     let session = session::run(context, pipe, machine, chain, place, now, HTTP_RESERVED_BYTES);
-    tokio::select! {
-        biased;
-        () = requests => {}
-        () = session => {}
-    }
+    // Only the session ends.
+    _ = glocal_http::side_by_side(pin!(requests), pin!(session)).await;
 }
 
 /// The session's end of the pipe.
