@@ -10,9 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX};
@@ -85,11 +88,24 @@ struct Task {
     /// Callers that wait until no tenant is being opened.
     waiters: Vec<oneshot::Sender<()>>,
     jobs: JoinSet<Done>,
+    /// Running commits. This task polls them itself.
+    commits: FuturesUnordered<BoxFuture<'static, Done>>,
     batch: Batch,
     /// Time by which the commit of the last operation has begun.
     settles_at: Time,
     /// Memory of the store, from the first tenant on.
     store_memory: Option<Aside>,
+}
+
+/// Reason for the next turn.
+enum Input {
+    Bundle,
+    Role,
+    Request(Request),
+    Done(Result<Done, JoinError>),
+    News(News),
+    /// A timer has expired, or the node stops.
+    Nothing,
 }
 
 /// Runs until the node ends and the operations that the home has taken are stored.
@@ -104,7 +120,7 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
         let is_stopping = context.stop.is_cancelled();
         let began = context.clock.now();
         let wakes_at = task.turn();
-        if is_stopping && task.jobs.is_empty() && began >= task.settles_at {
+        if is_stopping && task.jobs.is_empty() && task.commits.is_empty() && began >= task.settles_at {
             return;
         }
         // A task that stops must wake when it may end, even if the home has nothing to do.
@@ -117,25 +133,51 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
                 None => std::future::pending().await,
             }
         };
-        // The sessions that this turn has woken run first.
-        tokio::task::yield_now().await;
-        tokio::select! {
+        let input = async {
+            tokio::select! {
                 biased;
-                Ok(()) = changes.changed() => {
-                    let current = context.shared.policy().epoch();
-                    if epoch != current {
-        epoch = current;
-                        task.follow_bundle();
-                    }
-                }
-                Ok(()) = roles.changed() => task.follow_role(),
-                Some(request) = requests.recv() => task.on_request(request),
-                Some(done) = task.jobs.join_next() => task.on_joined(done),
-                news = arrived(&context) => task.on_news(news),
-                () = timer => {}
-                () = context.stop.cancelled(), if !is_stopping => {}
+                Ok(()) = changes.changed() => Input::Bundle,
+                Ok(()) = roles.changed() => Input::Role,
+                Some(request) = requests.recv() => Input::Request(request),
+                Some(done) = task.commits.next() => Input::Done(Ok(done)),
+                Some(done) = task.jobs.join_next() => Input::Done(done),
+                news = arrived(&context) => Input::News(news),
+                () = timer => Input::Nothing,
+                () = context.stop.cancelled(), if !is_stopping => Input::Nothing,
             }
+        };
+        match after_others(input).await {
+            Input::Bundle => {
+                let current = context.shared.policy().epoch();
+                if epoch != current {
+                    epoch = current;
+                    task.follow_bundle();
+                }
+            }
+            Input::Role => task.follow_role(),
+            Input::Request(request) => task.on_request(request),
+            Input::Done(done) => task.on_joined(done),
+            Input::News(news) => task.on_news(news),
+            Input::Nothing => {}
+        }
     }
+}
+
+/// Waits for input, and lets the sessions that the last turn has woken run first. It yields only if the input is ready at once,
+/// because a yield wakes another worker.
+async fn after_others<T>(input: impl Future<Output = T>) -> T {
+    let mut input = pin!(input);
+    let mut has_waited = false;
+    let ready = poll_fn(|cx| {
+        let polled = input.as_mut().poll(cx);
+        has_waited |= polled.is_pending();
+        polled
+    })
+    .await;
+    if !has_waited {
+        tokio::task::yield_now().await;
+    }
+    ready
 }
 
 /// Waits for new messages for the home, and for changes of routes.
@@ -171,6 +213,7 @@ impl Task {
             unmarkings: 0,
             waiters: Vec::new(),
             jobs: JoinSet::new(),
+            commits: FuturesUnordered::new(),
             batch: Batch::default(),
             settles_at: Time::default(),
             store_memory: None,
@@ -183,6 +226,9 @@ impl Task {
 
     /// Does the work that is possible now. Returns the time of the next turn, unless there is input before.
     fn turn(&mut self) -> Option<Time> {
+        while let Some(Some(done)) = self.commits.next().now_or_never() {
+            self.on_done(done);
+        }
         while let Some(done) = self.jobs.try_join_next() {
             self.on_joined(done);
         }
@@ -191,8 +237,7 @@ impl Task {
             self.on_news(news);
         }
         if !self.backlog.is_empty() {
-            // An operation may wait for its turn before its change waits for a commit.
-            self.settles_at = now.time.plus_millis(2 * COMMIT_DELAY_MS_MAX);
+            self.settle_from(now.time);
             self.take_messages();
         }
         for tenant in self.retries.take_due(now.time) {
@@ -214,6 +259,11 @@ impl Task {
         let acts_at =
             if is_withholding { Some(now.time.plus_millis(CELL_LEASE_CHECK_MS)) } else { self.home.wakes_at() };
         [acts_at, takes_at, self.retries.wakes_at()].into_iter().flatten().min()
+    }
+
+    /// Keeps a task that stops alive for new work. An operation may wait for its turn before its change waits for a commit.
+    const fn settle_from(&mut self, now: Time) {
+        self.settles_at = now.plus_millis(2 * COMMIT_DELAY_MS_MAX);
     }
 
     fn on_joined(&mut self, done: Result<Done, JoinError>) {

@@ -7,6 +7,7 @@
 //!
 //! - An answer leaves only after all earlier changes of its tenant are stored. Heartbeats and refusals do not wait.
 //! - A consumer's setting can exempt its changes from that rule, for at most [`UNSYNCED_MS_MAX`].
+//! - The confirmation of a source or mirror is exempt, too, and gets no commit of its own for a long time: it is *deferred*.
 //! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
 //! - While the store's checkpoints lag behind its commits, only the tenants that fill it wait.
@@ -245,7 +246,10 @@ impl Home {
     }
 
     /// Says if the disk is full. Then new messages are refused, and messages can still be acknowledged and deleted.
-    pub const fn set_full(&mut self, is_full: bool) {
+    pub fn set_full(&mut self, is_full: bool) {
+        if is_full && !self.is_full {
+            self.wake_deferring();
+        }
         self.is_full = is_full;
     }
 
@@ -254,9 +258,19 @@ impl Home {
         self.disk = disk;
     }
 
-    /// Says if this broker is about to hand its store over. Then all answers wait for their commits, so that the successor forgets none.
-    pub const fn set_leaving(&mut self, is_leaving: bool) {
+    /// Says if this broker is about to stop, or to hand its store over. Then all answers wait for their commits, so that the successor
+    /// forgets none. Returns true if deferred changes now get a commit.
+    pub fn set_leaving(&mut self, is_leaving: bool) -> bool {
+        let has_begun = is_leaving && !self.is_leaving;
         self.is_leaving = is_leaving;
+        has_begun && self.wake_deferring()
+    }
+
+    /// Says if a tenant's store is about to be removed. Then none of its changes is deferred.
+    pub fn set_draining(&mut self, tenant: TenantKey, is_draining: bool) {
+        if let Some(member) = self.member(tenant) {
+            member.is_draining = is_draining;
+        }
     }
 
     /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others continue.
@@ -493,6 +507,14 @@ impl Home {
         self.members.get_mut(&tenant).map(Box::as_mut)
     }
 
+    /// Makes the next call of [`Self::poll`] look at the tenants with deferred changes. Returns true if there are any.
+    fn wake_deferring(&mut self) -> bool {
+        let deferring = self.members.iter().filter(|(_, member)| member.is_deferring());
+        let tenants: Vec<_> = deferring.map(|(tenant, _)| *tenant).collect();
+        self.woken.extend(&tenants);
+        !tenants.is_empty()
+    }
+
     /// Refuses a tenant's operations until its rows can be read.
     fn refuse(&mut self, tenant: TenantKey, reason: String, now: Now) {
         let Some(member) = self.members.get_mut(&tenant) else { return };
@@ -609,7 +631,8 @@ impl Home {
         member.account();
         pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
 
-        member.changed_at = member.keeper.has_changes().then(|| member.changed_at.unwrap_or(now));
+        let deferred_until = member.review_deferral(self.is_leaving || self.is_full, now);
+        member.changed_at = member.keeper.needs_commit().then(|| member.changed_at.unwrap_or(now));
         if member.changed_at.is_none() {
             member.changes_cost = 0;
         }
@@ -619,7 +642,7 @@ impl Home {
             send(&mut self.actions, tenant, std::mem::take(&mut member.keeper.output.answers));
         }
         let keeper = &member.keeper;
-        if keeper.has_changes() {
+        if keeper.needs_commit() {
             // Changes for which nobody waits can share a later commit.
             let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
             let cycle = self.tracks.join(tenant, track);
@@ -653,7 +676,7 @@ impl Home {
             Access::Owned(_) | Access::Asked | Access::Reading(..) => {}
         }
         let stalls_at = member.stalls_at(now).filter(|time| *time > now);
-        let next = earliest(next, earliest(stalls_at, member.reports_lost_at()));
+        let next = [next, stalls_at, member.reports_lost_at(), deferred_until].into_iter().flatten().min();
         self.timers.set(tenant, next);
     }
 
@@ -674,7 +697,7 @@ impl Home {
         let commits = self.tracks.of_mut(track);
         let cycle = std::mem::take(&mut commits.next);
         for &tenant in &cycle.tenants {
-            let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.has_changes()) else {
+            let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.needs_commit()) else {
                 continue;
             };
             let (Access::Owned(term) | Access::Reading(term, _)) = member.access else { continue };

@@ -90,6 +90,7 @@ use sessions::Sessions;
 pub use sessions::{HolderReport, Receiver, SessionReport, SessionsReport};
 pub(crate) use state::audit::{AuditPace, apply_changes};
 use state::cache::Cache;
+pub(crate) use state::cache::Deadline;
 use state::catalog::Catalog;
 use state::damage::Rebuild;
 use state::jumps::Rescheduling;

@@ -160,6 +160,11 @@ pub const COMMIT_PAUSE_US_MAX: u64 = 2000;
 pub const COMMIT_BURST_US: u64 = 20_000;
 /// Longest time that a change without an answer waits for a commit, in milliseconds. With the commit itself, 100 ms are enough.
 pub const COMMIT_DELAY_MS_MAX: u64 = 50;
+/// Longest time that the confirmation of a source or mirror waits for another commit, in milliseconds. A site with a reading every
+/// five minutes then makes no commit for it.
+pub const DEFERRED_MS_MAX: u64 = 600_000;
+/// Cost of such confirmations from which they get a commit of their own, in bytes: about a hundred deletions, or 128 KiB of messages.
+pub const DEFERRED_COST_BYTES_MAX: u64 = 16 * 1024;
 /// Age of a tenant's oldest unstored change from which all its answers wait for a commit, in milliseconds. It bounds what a crash
 /// forgets with the consumer's setting `glocal.sync`.
 pub const UNSYNCED_MS_MAX: u64 = 100;

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
 use glocal_core::mqtt::stored::{Attachment, Event};
@@ -48,7 +50,9 @@ impl Task {
     pub(super) fn act(&mut self, now: Now) {
         self.home.set_full(self.context.streams.store().is_full());
         self.home.set_disk(self.context.streams.store().measured_disk_use());
-        self.home.set_leaving(self.context.streams.store().is_leaving());
+        if self.home.set_leaving(self.context.streams.store().is_leaving() || self.context.stop.is_cancelled()) {
+            self.settle_from(now.time);
+        }
         self.context.streams.store().set_shared(self.home.is_shared(now.time));
         self.follow_lag();
         let mut actions = self.allowed_actions(now);
@@ -107,7 +111,7 @@ impl Task {
                 };
                 // A tenant keeps its number until the node ends, so each has an id.
                 let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
-                self.jobs.spawn(async move { Done::Stored(track, store.commit_in(track, changes).await) });
+                self.begin_commit(async move { Done::Stored(track, store.commit_in(track, changes).await) }.boxed());
             }
             Action::Subscribe(tenant, filters) => self.subscribe(tenant, Subjects::Known(filters)),
             Action::Announce(tenant, subjects) => self.announce_deliver_subjects(tenant, subjects),
@@ -116,6 +120,14 @@ impl Task {
                 Some(tenant) => tracing::error!(%tenant, "streams of '{tenant}': {reason}"),
                 None => tracing::error!("streams: {reason}"),
             },
+        }
+    }
+
+    /// Hands a commit to the store's thread at once. A task of its own would wake another worker at its start and at its end.
+    fn begin_commit(&mut self, commit: BoxFuture<'static, Done>) {
+        self.commits.push(commit);
+        if let Some(Some(done)) = self.commits.next().now_or_never() {
+            self.on_done(done);
         }
     }
 

@@ -149,6 +149,7 @@ impl Task {
         let sites = self.sites(&tenant);
         let site = sites.own.clone();
         self.home.set_sites(key, sites);
+        self.home.set_draining(key, site.as_ref().is_some_and(|site| tenant.section().pause_of(site).is_some()));
         self.home.set_retained(key, tenant.section().retained());
         let mqtt = tenant.section().mqtt();
         let has_switched = self.home.set_mqtt(key, mqtt) && self.served.contains_key(&key);

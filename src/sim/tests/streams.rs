@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 
 use crate::random::Random;
 
+mod confirmations;
 mod copies;
 mod cycles;
 mod guarantees;

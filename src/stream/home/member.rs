@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, HOME_UNSENT_BYTES_MAX, LOST_LOG_MS,
-    SPARSE_BYTES_MAX, UNDECIDED_BYTES_MAX,
+    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, DEFERRED_MS_MAX,
+    HOME_UNSENT_BYTES_MAX, LOST_LOG_MS, SPARSE_BYTES_MAX, UNDECIDED_BYTES_MAX,
 };
 use glocal_core::quota::memory::Reserved;
 use glocal_core::time::Time;
 
 use super::unsent::Unsent;
 use crate::Now;
-use crate::keeper::{Answer, AuditPace, Keeper, Operation, Step, apply_changes};
+use crate::keeper::{Answer, AuditPace, Deadline, Keeper, Operation, Step, apply_changes};
 use crate::key::Key;
 use crate::store::{CommitError, KeyRange, Row, Term};
 
@@ -53,8 +53,12 @@ pub(super) struct Member {
     waits_since: Option<Time>,
     /// Operations that were decided, and are in no commit yet.
     pub(super) decided: Vec<Operation>,
-    /// Time of the oldest change that is in no commit yet.
+    /// Time of the oldest change that needs a commit, and is in none yet.
     pub(super) changed_at: Option<Time>,
+    /// Time at which deferred changes get a commit of their own.
+    deferred_until: Option<Time>,
+    /// True if this store is about to be removed, so that no change may be deferred.
+    pub(super) is_draining: bool,
     /// Cost of the steps that have made those changes.
     pub(super) changes_cost: u64,
     /// True if the last commit failed with [`CommitError::Deposed`].
@@ -107,6 +111,8 @@ impl Member {
             waits_since: None,
             decided: Vec::new(),
             changed_at: None,
+            deferred_until: None,
+            is_draining: false,
             changes_cost: 0,
             was_deposed: false,
             has_turn: false,
@@ -151,6 +157,25 @@ impl Member {
     /// Returns true if the changes that are in no commit yet are few, and the keeper has no long work.
     pub(super) fn has_few_changes(&self, now: Time) -> bool {
         self.changes_cost < SPARSE_BYTES_MAX && self.keeper.wakes_at().is_none_or(|time| time > now)
+    }
+
+    /// Returns true if all changes wait for a later commit.
+    pub(super) fn is_deferring(&self) -> bool {
+        self.keeper.deadline() == Some(Deadline::NextCommit)
+    }
+
+    /// Makes deferred changes need a commit if they are old, or if `must_flush` says so. Otherwise returns the time for that.
+    pub(super) fn review_deferral(&mut self, must_flush: bool, now: Time) -> Option<Time> {
+        let end = self.deferred_until.take().unwrap_or(now.plus_millis(DEFERRED_MS_MAX));
+        if !self.is_deferring() {
+            return None;
+        }
+        if must_flush || self.is_draining || end <= now {
+            self.keeper.end_deferral();
+        } else {
+            self.deferred_until = Some(end);
+        }
+        self.deferred_until
     }
 
     /// Reserves the keeper's memory in the tenant's account, and tells the keeper its present limit.

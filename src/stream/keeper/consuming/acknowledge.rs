@@ -16,7 +16,9 @@ use serde::Deserialize;
 use crate::config::{AckPolicy, Synced, read_json};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::requests::advisory::Event;
-use crate::keeper::{Address, Answer, ConsumerId, Finished, Keeper, Operation, Owner, Progress, StepError, done};
+use crate::keeper::{
+    Address, Answer, ConsumerId, Deadline, Finished, Keeper, Operation, Owner, Progress, StepError, done,
+};
 use crate::rows::{Open, Phase};
 
 /// Body of an acknowledgement.
@@ -250,9 +252,12 @@ impl Keeper {
             }
         }
         if let Some(&open) = consumer.open().get(&seq) {
-            let is_awaited = self.cache.is_awaited || consumer.row.config.synced() != Synced::Nothing;
+            let before = self.cache.deadline;
+            let is_exempt = consumer.row.config.synced() == Synced::Nothing;
             self.count_done(id, seq, open.delivery)?;
-            self.cache.is_awaited &= is_awaited;
+            if is_exempt {
+                self.cache.relax(before, Deadline::Soon);
+            }
         }
         Ok(Progress::Done(()))
     }

@@ -10,7 +10,7 @@ use super::pull::{Pull, Pulls};
 use crate::config::{AckPolicy, PriorityPolicy, Synced};
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::requests::answers::rewrite;
-use crate::keeper::{Answer, ConsumerId, Keeper, Owner, Progress, StepError, Target, done};
+use crate::keeper::{Answer, ConsumerId, Deadline, Keeper, Owner, Progress, StepError, Target, done};
 use crate::rows::{Open, Phase};
 
 /// Reason why a consumer delivers nothing now.
@@ -304,7 +304,8 @@ impl Keeper {
         self.output.answers.push(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
 
         let consumer = self.catalog.consumer(id)?;
-        let is_awaited = self.cache.is_awaited || consumer.row.config.synced() == Synced::All;
+        let before = self.cache.deadline;
+        let is_exempt = consumer.row.config.synced() != Synced::All;
         if acknowledges {
             let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
             self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
@@ -328,7 +329,9 @@ impl Keeper {
         if is_deleted {
             self.remove(id.stream, seq)?;
         }
-        self.cache.is_awaited &= is_awaited;
+        if is_exempt {
+            self.cache.relax(before, Deadline::Soon);
+        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::panic::Location;
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
+use glocal_core::limits::{DEFERRED_COST_BYTES_MAX, ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
 
 use crate::keeper::{STEP_COST, StepError, StreamId};
 use crate::key::{Key, Kind};
@@ -33,6 +33,19 @@ struct Garbage {
     items: usize,
 }
 
+/// Deadline for the commit of some changes, from the latest to the earliest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Deadline {
+    /// The changes are *deferred*: they ride on the next commit. They only repeat the position that a source or mirror has stored,
+    /// and that copy tells it again after a crash.
+    #[default]
+    NextCommit,
+    /// No answer waits, because a consumer's setting allows a crash to forget the changes of a moment.
+    Soon,
+    /// No answer may leave before the changes are stored.
+    BeforeAnswers,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Cache {
     rows: Table,
@@ -44,8 +57,10 @@ pub(in crate::keeper) struct Cache {
     changed: Vec<Key>,
     /// Rows of the catalog for the next commit.
     touched: BTreeSet<Key>,
-    /// True if answers must wait for the next commit. It is false if that has only changes which their consumers allow to be lost.
-    pub(in crate::keeper) is_awaited: bool,
+    /// Earliest deadline among the changes for the next commit.
+    pub(in crate::keeper) deadline: Deadline,
+    /// Cost of the deferred changes for the next commit.
+    deferred_cost: u64,
     /// Ranges of the catalog that the next commit deletes.
     cleared: Vec<KeyRange>,
     /// Values that are freed one in each step.
@@ -190,7 +205,7 @@ impl Cache {
     /// Changes a row in the next commit. The change needs `bytes` of memory besides the row itself.
     fn write(&mut self, key: Key, bytes: usize, change: impl FnOnce(&mut Option<Value>)) {
         self.added_bytes += (bytes + OVERHEAD_BYTES) as u64;
-        self.is_awaited = true;
+        self.deadline = Deadline::BeforeAnswers;
         if self.rows.change(key, self.commits_begun + 1, change) {
             self.changed.push(key);
             self.cost += if key.kind == Kind::Subject { SUBJECT_ROW_COST_BYTES } else { STEP_COST };
@@ -199,9 +214,22 @@ impl Cache {
 
     /// Adds a row of the catalog to the next commit.
     pub(in crate::keeper) fn touch(&mut self, key: Key) {
-        self.is_awaited = true;
+        self.deadline = Deadline::BeforeAnswers;
         if self.touched.insert(key) {
             self.cost += STEP_COST;
+        }
+    }
+
+    /// Gives the latest changes a later deadline. `before` is that of the changes before them.
+    pub(in crate::keeper) fn relax(&mut self, before: Deadline, allowed: Deadline) {
+        self.deadline = self.deadline.min(before.max(allowed));
+    }
+
+    /// Defers the latest changes, which have this cost, unless too many are deferred. `before` is the deadline of those before them.
+    pub(in crate::keeper) fn defer(&mut self, before: Deadline, cost: u64) {
+        self.deferred_cost += cost;
+        if self.deferred_cost <= DEFERRED_COST_BYTES_MAX {
+            self.relax(before, Deadline::NextCommit);
         }
     }
 
@@ -303,7 +331,8 @@ impl Cache {
     /// Returns the keys of the rows in a new commit, in order.
     pub(in crate::keeper) fn begin_commit(&mut self) -> Vec<Key> {
         self.commits_begun += 1;
-        self.is_awaited = false;
+        self.deadline = Deadline::NextCommit;
+        self.deferred_cost = 0;
         let mut keys = std::mem::take(&mut self.changed);
         keys.extend(std::mem::take(&mut self.touched));
         keys.sort_unstable();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
 use glocal_core::time::Time;
 
-use super::cache::READ_BYTES_PER_COST;
+use super::cache::{Deadline, READ_BYTES_PER_COST};
 use super::catalog::Stream;
 use super::resumption::Revisions;
 use crate::Now;
@@ -247,9 +247,24 @@ impl Keeper {
         self.cache.has_changes()
     }
 
+    /// Returns the deadline for the commit of the changes, or `None` without any.
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
+        self.has_changes().then_some(self.cache.deadline)
+    }
+
+    /// Returns true if the changes need a commit of their own.
+    pub(crate) fn needs_commit(&self) -> bool {
+        self.deadline() > Some(Deadline::NextCommit)
+    }
+
     /// Returns true if no answer may leave before the changes are stored.
-    pub(crate) const fn has_awaited_changes(&self) -> bool {
-        self.cache.is_awaited
+    pub(crate) fn has_awaited_changes(&self) -> bool {
+        self.cache.deadline == Deadline::BeforeAnswers
+    }
+
+    /// Makes deferred changes need a commit.
+    pub(crate) fn end_deferral(&mut self) {
+        self.cache.deadline = self.cache.deadline.max(Deadline::Soon);
     }
 
     /// Returns the ranges to delete and the rows to write. [`Self::committed`] or [`Self::reset`] must precede the next call.

@@ -15,7 +15,7 @@ use super::run::Cursor;
 use crate::config::Retention;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::reading::walk::{Matched, Walk};
-use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, done};
+use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::Mode;
 use crate::rows::Pending;
@@ -150,10 +150,28 @@ impl Keeper {
     }
 
     /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a step for each.
+    ///
+    /// The position and these deletions are [deferred](crate::keeper::Deadline) together, so a lone message costs its origin one commit.
     pub(super) fn follow_confirmation(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         if self.catalog.consumer(id)?.position.looked >= confirmed {
             return Ok(Progress::Done(()));
         }
+        let before = self.cache.deadline;
+        let cost_before = self.cache.cost;
+        let progress = self.pass_confirmed(id, confirmed)?;
+        if !self.reports_finished(id.stream)? {
+            self.cache.defer(before, self.cache.cost - cost_before);
+        }
+        Ok(progress)
+    }
+
+    /// Returns true if a stream deletes finished messages, and tells a mirror of that. No crash may undo a deletion that was told.
+    fn reports_finished(&self, stream: StreamId) -> Result<bool, ApiError> {
+        let deletes = self.catalog.stream(stream)?.row.config.retention != Retention::Limits;
+        Ok(deletes && self.catalog.consumers_of(stream).any(Consumer::is_of_bucket_mirror))
+    }
+
+    fn pass_confirmed(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         self.note_confirmed();
         let stream = self.catalog.stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
