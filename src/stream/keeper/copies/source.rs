@@ -133,11 +133,18 @@ impl Run {
     }
 
     /// Returns the number of messages that are not stored yet: those in the waiting batches, plus the lag in the last of them. It
-    /// stops before a batch that names other epochs (*lives*) of the origin than the first one does.
+    /// stops before a batch that is repeated or out of order, or that names other epochs (*lives*) of the origin than the first one does.
     fn lag(&self) -> u64 {
         let Some(first) = self.batches.front() else { return 0 };
-        let batches = self.batches.iter().take_while(|batch| batch.position.has_lives_of(&first.position));
-        let (held, left) = batches.fold((0, 0), |(held, _), batch| (held + batch.messages.len(), batch.lag));
+        let mut held = first.messages.len();
+        let mut left = first.lag;
+        for (before, batch) in self.batches.iter().zip(self.batches.iter().skip(1)) {
+            if !batch.follows(Some(&before.position)) || !batch.position.has_lives_of(&first.position) {
+                break;
+            }
+            held += batch.messages.len();
+            left = batch.lag;
+        }
         left.saturating_add(held.saturating_sub(self.done) as u64)
     }
 }
