@@ -158,6 +158,15 @@ impl Installation {
         Ok(Some(Config::load(&file, &[], [])?.config.node))
     }
 
+    /// Returns the broker's `state_dir`. The files of `glocal fabric apply` keep it apart from the configuration.
+    pub(crate) fn state_dir(&self) -> anyhow::Result<PathBuf> {
+        // The service overrides the key.
+        if self.is_service {
+            return Ok(self.dir.clone());
+        }
+        Ok(Config::load(&self.config(), &[], [])?.config.state_dir)
+    }
+
     /// Formats a path below the directory as a value of the configuration.
     pub(crate) fn setting(&self, path: impl AsRef<Path>) -> String {
         let path = if self.is_service { self.dir.join(path) } else { path.as_ref().to_owned() };

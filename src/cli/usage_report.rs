@@ -157,7 +157,8 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
             expected: BTreeSet::from([own.clone()]),
             planned: None,
         };
-        return report(&installation.dir, &own, question).with_context(|| installation.dir.display().to_string());
+        let state_dir = installation.state_dir()?;
+        return report(&state_dir, &own, question).with_context(|| state_dir.display().to_string());
     }
     match args.actor.actor()? {
         Actor::Administrator(options) => {
