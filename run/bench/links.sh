@@ -66,7 +66,7 @@ if [ ${#BROKERS[@]} -eq 0 ]; then
     [ "$MODE" = stay ] || BROKERS+=(bulk nats-cubic nats-bbr)
 fi
 
-# describe LINK: sets RTT_MS, LOSS in percent, the MBIT that it carries on average, and the OPTIONS of link.py.
+# describe LINK: sets RTT_MS, LOSS in percent, the MBIT that it carries on average, and the OPTIONS of 'support.links tun'.
 describe() {
     RTT_MS=40 LOSS=0 MBIT=10 OPTIONS=()
     case $1 in

@@ -58,7 +58,7 @@ dedicate() {
 check 'a certificate is issued for tenantA at a, and the file is right' dedicate $A region-a broker-a
 check 'a certificate is issued for tenantA at b, and the file is right' dedicate $B region-b broker-b
 
-"$REPO/run/${MESH_TRANSPORT:-udp}_relay.py" "$RELAY_PORT" "$(node_key $B bridge_port)" "$MESH_DIR/run" 2>"$MESH_DIR/run/relay.err" &
+python3 -m support.links "${MESH_TRANSPORT:-udp}" "$RELAY_PORT" "$(node_key $B bridge_port)" --flows "$MESH_DIR/run" 2>"$MESH_DIR/run/relay.err" &
 RELAY=$!
 for node in $B $A; do start_node "$node"; done
 

@@ -243,7 +243,7 @@ must 'the site is removed' remove_site hq clinic west
 
 netns_add ship
 mkfifo "$GATE/link.in"
-ip netns exec "$(netns gate)" python3 "$REPO/run/bench/links/link.py" --rtt 600 --loss 2 <"$GATE/link.in" >"$GATE/link.out" &
+ip netns exec "$(netns gate)" python3 -m support.links tun --rtt 600 --loss 2 <"$GATE/link.in" >"$GATE/link.out" &
 say "$!" >"$RUN/link.sub"
 disown
 exec 7>"$GATE/link.in"

@@ -139,10 +139,7 @@ relayed_context() {
         --key "$(joined "$1" key)"
 }
 
-start_relay() {
-    mkdir -p "$RUN/relay-$1"
-    serve "relay-$1" python3 "$REPO/run/tcp_relay.py" "${RELAY_PORT[$1]}" "${PORT[$1]}" "$RUN/relay-$1"
-}
+start_relay() { serve "relay-$1" python3 -m support.links tcp "${RELAY_PORT[$1]}" "${PORT[$1]}"; }
 
 # cut HOST PATTERN: the link passes nothing, until the forward has noticed it.
 cut() {

@@ -85,7 +85,7 @@ refusals_and_forecast() {
 # The gate stops each connection after the first read of ARCHIVE, so both kills come within that stream.
 kills_under_traffic() {
     local before command=(migrate "nats://127.0.0.1:$GATE_PORT" "${LOGIN[@]}" --follow)
-    spawn gate "${CLIENTS[@]}" gate "$GATE_PORT" "$PORT" 900000 "$RUN/hold"
+    spawn gate python3 -m support.links tcp "$GATE_PORT" "$PORT" --hold "$RUN/hold" 900000
     touch "$RUN/rounds"
     spawn traffic "${CLIENTS[@]}" traffic "$OLD" "$LEDGER" "$RUN/rounds"
     must 'the gate listens' wait_for 20 test -e "$RUN/hold"

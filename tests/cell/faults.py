@@ -35,7 +35,7 @@ async def freeze(mesh, load, active, frozen_seconds=0):
     try:
         began = time.monotonic()
         # The broker thaws without news from the database, so only its lease keeps it from answering.
-        active.proxy.block()
+        active.proxy.is_cut = True
         seconds = await load.recovery(began)
         confirmed = (await patiently(lambda: far.publish("quiet"))).seq
         await asyncio.sleep(began + frozen_seconds - time.monotonic())
@@ -46,7 +46,7 @@ async def freeze(mesh, load, active, frozen_seconds=0):
     with contextlib.suppress(TimeoutError, ServiceUnavailableError):
         last = (await question).state.last_seq
         require(last >= confirmed, f"stale read at the thawed broker: {last} after {confirmed} was confirmed")
-    active.proxy.heal()
+    active.proxy.is_cut = False
     for connection in connections:
         await connection.close()
     return seconds
@@ -56,7 +56,7 @@ async def cut(mesh, load, active, passed_bytes, is_stored):
     """Cuts the active broker off during a commit. The rest of the commit arrives after the takeover."""
     await asyncio.wait_for(active.proxy.cut_commit(passed_bytes), PATIENCE_SECONDS)
     seconds = await load.recovery(time.monotonic())
-    active.proxy.heal()
+    active.proxy.is_cut = False
     outcome = await asyncio.wait_for(active.proxy.outcome, PATIENCE_SECONDS)
     require(outcome == is_stored, f"the commit that was cut is {'' if outcome else 'not '}stored")
     return seconds

@@ -11,6 +11,8 @@ from support import packets
 from support.commands import run
 from support.device import Device
 from support.directory import DIRECTORY, files_of, tls_of
+from support.links import Link
+from support.links.tcp import Connection, relay_tcp
 from support.packets import CONNACK, Message, packet, sized
 from support.polling import until
 from support.verdicts import Violation, require, same
@@ -30,26 +32,18 @@ async def relay(broker, pause_seconds=0):
     """Yields a port, and the kind and size of each record of the broker. The broker's first record waits for `pause_seconds`."""
     records = []
 
-    async def up(reader, writer):
-        with contextlib.closing(writer), contextlib.suppress(OSError):
-            while data := await reader.read(65536):
-                writer.write(data)
+    class RecordingConnection(Connection):
+        async def answers(self):
+            await asyncio.sleep(pause_seconds)
+            with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+                while True:
+                    header = await self.from_target.readexactly(5)
+                    record = header + await self.from_target.readexactly(int.from_bytes(header[3:]))
+                    records.append((record[0], len(record)))
+                    yield record
 
-    async def down(reader, writer):
-        await asyncio.sleep(pause_seconds)
-        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
-            while True:
-                header = await reader.readexactly(5)
-                record = header + await reader.readexactly(int.from_bytes(header[3:]))
-                records.append((record[0], len(record)))
-                writer.write(record)
-
-    async def serve(from_device, to_device):
-        from_broker, to_broker = await asyncio.open_connection("127.0.0.1", broker.port)
-        await asyncio.gather(up(from_device, to_broker), down(from_broker, to_device))
-
-    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as server:
-        yield server.sockets[0].getsockname()[1], records
+    with contextlib.closing(Link()) as link:
+        yield await relay_tcp(link, broker.port, kind=RecordingConnection), records
 
 
 async def build():

@@ -21,7 +21,7 @@ async def wills_on_a_slow_link(fabric):
     watcher = await fabric.hub.device(4, "watcher", agent)
     await watcher.subscribe("slow/#", 1)
     await plant.await_route("slow.state", agent)
-    plant.link.bytes_per_second = 125_000
+    plant.link.bits_per_second = 1_000_000
     try:
         for _ in range(ROUNDS):
             will = Message("slow/state", b"gone" + os.urandom(10_000), 1)
@@ -33,7 +33,7 @@ async def wills_on_a_slow_link(fabric):
             same(await words(watcher, 3), [b"born", b"gone", b"back"], "the order of the client")
             await second.leave()
     finally:
-        plant.link.bytes_per_second = None
+        plant.link.bits_per_second = 0
     await watcher.leave()
 
 

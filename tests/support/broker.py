@@ -18,6 +18,7 @@ from support.commands import helper, remove, run
 from support.device import Device
 from support.directory import DIRECTORY, GLOCAL, files_of, process, tls_of
 from support.links import Link
+from support.links.packets import relay_udp
 from support.polling import until
 from support.verdicts import Violation, require
 
@@ -104,7 +105,7 @@ class Broker:
         def relayed(found):
             port = int(found[2])
             if port not in self.relays and port not in self.relays.values():
-                self.relays[port] = self.link.relay_to(port)
+                self.relays[port] = relay_udp(self.link, port)
             return f'{found[1]}127.0.0.1:{self.relays.get(port, port)}"'
 
         text = re.sub(r'(?m)^(addresses = \[")[^"]*:(\d+)"', relayed, self.config_file.read_text())

@@ -70,16 +70,16 @@ shape() {
     done
 }
 
-# spoil_link CONGESTION-CONTROL OPTION…: replaces the link between two namespaces by links/link.py, whose process it adds to CHILDREN.
+# spoil_link CONGESTION-CONTROL OPTION…: replaces the link between two namespaces by 'support.links tun', whose process it adds to CHILDREN.
 spoil_link() {
     local side congestion=$1
     shift
     ip -n "$(netns left)" link del shared
     mkfifo "$MESH_DIR/link.in"
-    exec_in load nice -n -10 python3 "$REPO/run/bench/links/link.py" "$@" <"$MESH_DIR/link.in" >"$MESH_DIR/link.out" &
+    exec_in load nice -n -10 python3 -m support.links tun "$@" <"$MESH_DIR/link.in" >"$MESH_DIR/link.out" &
     CHILDREN+=("$!")
     exec 7>"$MESH_DIR/link.in"
-    wait_for 20 test -s "$MESH_DIR/link.out" || die 'link.py does not start' 'it needs /dev/net/tun'
+    wait_for 20 test -s "$MESH_DIR/link.out" || die 'the link does not start' 'it needs /dev/net/tun'
     for side in left right; do
         ip -n "$(netns load)" link set "$side" netns "$(netns "$side")"
         ip -n "$(netns "$side")" addr add "${LINK_HOST[$side]}/32" dev "$side"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # One measurement of run/bench/links.sh, in namespaces of its own. Prints one line of figures; '-' stands for a missing one.
 #
-#   measure.sh victim|stay|tcp BROKER SECONDS WARM_UP_SECONDS OPTION-OF-link.py…
+#   measure.sh victim|stay|tcp BROKER SECONDS WARM_UP_SECONDS OPTION-OF-spoil_link…
 #
 #   victim, stay   the flood's Mbit/s, the victim's p99 alone and beside it in ms, its lost messages, and the number of bridges
 #   tcp            the flood's Mbit/s, and that of a TCP flow beside it

@@ -12,8 +12,6 @@ usage: migrate.py COMMAND ARGUMENT…
   kept SERVER LEDGER              checks that the queues have exactly the unfinished messages
   closed SERVER STREAM SUBJECT    checks that a client can neither find the stream nor store in it
   resume SERVER LEDGER            works on after a move, and prints a line for each check
-  gate PORT TO BYTES HOLD         forwards a port on loopback. It makes the file HOLD. While that exists, it
-                                  passes at most BYTES to each client
 
 SERVER is a URL, or URL,ROOT,CERTIFICATE,KEY.
 The file LEDGER has the sequences that each consumer has not acknowledged.
@@ -427,26 +425,6 @@ async def settings_apply(account: Account) -> None:
 # ── Connections ───────────────────────────────────────────────────────────────
 
 
-async def gate(port: str, to: str, bytes_max: str, hold: str) -> None:
-    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, left: float) -> None:
-        with contextlib.suppress(OSError), contextlib.closing(writer):
-            while data := await reader.read(16384):
-                left -= len(data)
-                if left < 0:
-                    await until("the script opens the gate", lambda: not Path(hold).exists(), math.inf)
-                writer.write(data)
-                await writer.drain()
-
-    async def serve(from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        from_server, to_server = await asyncio.open_connection("127.0.0.1", int(to))
-        requests = forward(from_client, to_server, float("inf"))
-        await asyncio.gather(requests, forward(from_server, to_client, int(bytes_max)))
-
-    server = await asyncio.start_server(serve, "127.0.0.1", int(port))
-    Path(hold).touch()
-    await server.serve_forever()
-
-
 async def connect(server: str) -> Client:
     url, *files = server.split(",")
     tls = None
@@ -462,8 +440,6 @@ COMMANDS: dict[str, Callable[..., Awaitable[None]]] = {
 
 
 async def main(command: str = "", *arguments: str) -> None:
-    if command == "gate":
-        return await gate(*arguments)
     if command not in COMMANDS or not arguments:
         sys.exit(__doc__)
     client = await connect(arguments[0])

@@ -17,7 +17,8 @@ from paho_client import Client, Options
 from support.broker import Broker
 from support.commands import REPO, helper, run
 from support.directory import DIRECTORY, files_of
-from support.links import Wire
+from support.links import Link
+from support.links.tcp import NarrowConnection, relay_tcp
 from support.mosquitto import Mosquitto
 from support.polling import Late, until
 
@@ -121,7 +122,7 @@ class Pair(abc.ABC):
     site: End
 
     def __init__(self) -> None:
-        self.wire = Wire()
+        self.link = Link()
 
     @abc.abstractmethod
     async def prepare(self) -> None:
@@ -144,13 +145,13 @@ class Pair(abc.ABC):
             yield self
         finally:
             await asyncio.gather(*(client.leave() for end in ends for client in end.clients))
-            self.wire.is_cut = False
+            self.link.is_cut = False
             self.shape()
             await asyncio.gather(*(end.stop() for end in ends))
-            self.wire.close()
+            self.link.close()
 
     def shape(self, round_trip_seconds: float = 0, bits_per_second: int = 0) -> None:
-        self.wire.round_trip_seconds, self.wire.bits_per_second = round_trip_seconds, bits_per_second
+        self.link.round_trip_seconds, self.link.bits_per_second = round_trip_seconds, bits_per_second
 
     async def slow_down(self, bits_per_second: int) -> None:
         """Gives the link a rate and 80 ms. The site starts again, because its bridge has measured a fast link."""
@@ -161,12 +162,12 @@ class Pair(abc.ABC):
 
     async def cut(self) -> None:
         """Cuts the link without a word, and waits until the site has noticed it."""
-        self.wire.is_cut = True
+        self.link.is_cut = True
         await until("the site has lost its bridge", self.is_apart)
 
     async def join(self) -> None:
         """Ends a cut, and waits for the bridge."""
-        self.wire.is_cut = False
+        self.link.is_cut = False
         await until("the bridge is up", self.is_joined)
 
     async def await_crossing(self) -> None:
@@ -194,7 +195,7 @@ class Glocals(Pair):
         shutil.copytree(planned, DIRECTORY / "nodes")
         self.hub = GlocalEnd("hub", "home", "HUB_BIN")
         self.site = GlocalEnd("plant", "plant", "SITE_BIN")
-        self.site.broker.link = self.wire
+        self.site.broker.link = self.link
         self.site.broker.dial_through_link()
 
     async def is_joined(self) -> bool:
@@ -208,9 +209,10 @@ class Glocals(Pair):
 class Mosquittos(Pair):
     async def prepare(self) -> None:
         hub_port, site_port = map(int, (await helper("free_ports", 2)).split())
+        relay_port = await relay_tcp(self.link, hub_port, kind=NarrowConnection)
         topics = "".join(f"topic {topic} {direction} 2\n" for topic, direction in BRIDGED.items())
         bridge = (
-            f"connection hub\naddress 127.0.0.1:{await self.wire.relay_tcp_to(hub_port)}\n{topics}"
+            f"connection hub\naddress 127.0.0.1:{relay_port}\n{topics}"
             "keepalive_interval 10\nrestart_timeout 1\nnotification_topic bridge/state\nnotifications_local_only true\n"
         )
         self.hub = MosquittoEnd("hub", hub_port)

@@ -7,7 +7,8 @@ from camera import Camera
 from paho_client import Client, Options
 from pairs import Glocals, Pair
 from sessions import numbered
-from support.links import Wire
+from support.links import Link
+from support.links.tcp import NarrowConnection, relay_tcp
 from support.polling import until
 from support.verdicts import require
 from verdict import eventually, expect
@@ -49,8 +50,9 @@ async def film_beside(pair: Pair, viewer: Client) -> str:
 
 async def slow_viewer(pair: Pair) -> str:
     """a viewer of # with QoS 0, whose connection has 256 kbit/s, slows nobody"""
-    with contextlib.closing(Wire(bits_per_second=256_000)) as line:
-        viewer = await pair.site.client("#", qos=0, port=await line.relay_tcp_to(pair.site.port))
+    with contextlib.closing(Link(bits_per_second=256_000)) as link:
+        port = await relay_tcp(link, pair.site.port, kind=NarrowConnection)
+        viewer = await pair.site.client("#", qos=0, port=port)
         return await film_beside(pair, viewer)
 
 

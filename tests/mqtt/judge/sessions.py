@@ -62,7 +62,7 @@ async def orders_across_a_cut(pair: Pair) -> None:
     orders = numbered(30)
     packet_ids = []
     for second, order in enumerate(orders):
-        pair.wire.is_cut = 5 <= second < 25
+        pair.link.is_cut = 5 <= second < 25
         packet_ids.append(office.send("orders/press", order))
         await asyncio.sleep(1)
     await pair.join()
@@ -79,7 +79,7 @@ async def work_at_the_start_of_a_cut(pair: Pair) -> str:
     await pair.hub.client("$share/watchers/local/step")
     machine = await pair.site.client("local/step", options=SLEEPER)
     await pair.await_crossing()
-    pair.wire.is_cut = True
+    pair.link.is_cut = True
     panel = await pair.site.client()
     steps = numbered(20)
     longest = 0.0

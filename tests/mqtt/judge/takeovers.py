@@ -9,36 +9,26 @@ from paho_client import Client, Options
 from support.broker import Broker
 from support.cell import Cell
 from support.directory import files_of
+from support.links import Link
+from support.links.tcp import Connection, relay_tcp
 from support.polling import until
 from support.verdicts import Violation, require
 
 BATCH = 100
 
 
-class Balancer:
-    """A port of TCP that leads to the active broker."""
+async def start_balancer(link: Link, cell: list[Broker]) -> int:
+    """Returns a port of TCP that leads to the active broker."""
 
-    def __init__(self, cell: list[Broker]) -> None:
-        self.cell = cell
-
-    async def listen(self) -> int:
-        server = await asyncio.start_server(self.serve, "127.0.0.1", 0)
-        return server.sockets[0].getsockname()[1]
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.closing(writer):
-            for broker in self.cell:
+    class ToActiveBroker(Connection):
+        async def open(self, _target_port: int) -> None:
+            for broker in cell:
                 with contextlib.suppress(OSError, ValueError):
                     if await broker.is_on("cell_active"):
-                        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", broker.config["mqtt_port"])
-                        await asyncio.gather(pump(reader, far_writer), pump(far_reader, writer))
-                        return
+                        return await super().open(broker.config["mqtt_port"])
+            raise ConnectionRefusedError("no broker is active")
 
-
-async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.closing(writer), contextlib.suppress(OSError):
-        while data := await reader.read(65536):
-            writer.write(data)
+    return await relay_tcp(link, target_port=0, kind=ToActiveBroker)
 
 
 async def connect(client_id: str, port: int) -> Client:
@@ -65,7 +55,7 @@ async def main() -> None:
     mesh = Cell()
     await mesh.start()
     await mesh.settle()
-    port = await Balancer(mesh.hubs).listen()
+    port = await start_balancer(Link(), mesh.hubs)
     present, absent, office = [await connect(name, port) for name in ("present", "absent", "office")]
     for device in (present, absent):
         await device.subscribe("orders/press", qos=2)

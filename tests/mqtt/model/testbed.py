@@ -10,7 +10,6 @@ from support.broker import Broker
 from support.commands import helper, remove, run
 from support.directory import DIRECTORY, GLOCAL
 from support.fabric import Fabric
-from support.links import Wire
 from support.packets import Message
 from support.polling import until
 from support.verdicts import Violation, require, same
@@ -70,7 +69,6 @@ class Plan:
 class ModelBroker(Broker):
     def __init__(self, name, variables):
         super().__init__(name, DOMAINS[name], variables)
-        self.link = Wire()
         self.is_running = False
 
     async def start(self):
