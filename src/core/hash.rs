@@ -5,12 +5,6 @@
 const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
-const XXH_1: u64 = 0x9e37_79b1_85eb_ca87;
-const XXH_2: u64 = 0xc2b2_ae3d_27d4_eb4f;
-const XXH_3: u64 = 0x1656_67b1_9e37_79f9;
-const XXH_4: u64 = 0x85eb_ca77_c2b2_ae63;
-const XXH_5: u64 = 0x27d4_eb2f_1656_67c5;
-
 /// Returns the 64-bit FNV-1a hash of some bytes.
 #[inline]
 pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
@@ -20,42 +14,7 @@ pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
 /// Returns the hash XXH64 of some bytes. It reads 32 bytes in each step, so it suits whole payloads.
 #[must_use]
 pub fn xxh64(bytes: &[u8], seed: u64) -> u64 {
-    let (stripes, rest) = bytes.as_chunks();
-    let (words, rest) = rest.as_chunks();
-    let (halves, rest) = rest.as_chunks();
-    let mut hash = if stripes.is_empty() { seed.wrapping_add(XXH_5) } else { xxh_stripes(stripes, seed) };
-    hash = hash.wrapping_add(bytes.len() as u64);
-    for word in words {
-        hash ^= xxh_round(0, u64::from_le_bytes(*word));
-        hash = hash.rotate_left(27).wrapping_mul(XXH_1).wrapping_add(XXH_4);
-    }
-    for half in halves {
-        hash ^= u64::from(u32::from_le_bytes(*half)).wrapping_mul(XXH_1);
-        hash = hash.rotate_left(23).wrapping_mul(XXH_2).wrapping_add(XXH_3);
-    }
-    for byte in rest {
-        hash ^= u64::from(*byte).wrapping_mul(XXH_5);
-        hash = hash.rotate_left(11).wrapping_mul(XXH_1);
-    }
-    hash = (hash ^ hash >> 33).wrapping_mul(XXH_2);
-    hash = (hash ^ hash >> 29).wrapping_mul(XXH_3);
-    hash ^ hash >> 32
-}
-
-fn xxh_stripes(stripes: &[[u8; 32]], seed: u64) -> u64 {
-    let mut lanes = [XXH_1.wrapping_add(XXH_2), XXH_2, 0, XXH_1.wrapping_neg()].map(|start| seed.wrapping_add(start));
-    for stripe in stripes {
-        for (lane, word) in lanes.iter_mut().zip(stripe.as_chunks().0) {
-            *lane = xxh_round(*lane, u64::from_le_bytes(*word));
-        }
-    }
-    let turned = lanes.into_iter().zip([1, 7, 12, 18]).map(|(lane, bits)| lane.rotate_left(bits));
-    let merge = |hash: u64, lane| (hash ^ xxh_round(0, lane)).wrapping_mul(XXH_1).wrapping_add(XXH_4);
-    lanes.into_iter().fold(turned.fold(0, u64::wrapping_add), merge)
-}
-
-const fn xxh_round(lane: u64, word: u64) -> u64 {
-    lane.wrapping_add(word.wrapping_mul(XXH_2)).rotate_left(31).wrapping_mul(XXH_1)
+    twox_hash::XxHash64::oneshot(seed, bytes)
 }
 
 #[cfg(test)]

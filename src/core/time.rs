@@ -5,9 +5,16 @@
 
 use std::fmt;
 
+use ::time::{Date, Month};
+
 mod timers;
 
 pub use timers::Timers;
+
+/// The calendar repeats after an *era*. Dates are computed within one, because [`Date`] ends with the year 9999.
+const ERA_YEARS: i64 = 400;
+const ERA_DAYS: i64 = 146_097;
+const JULIAN_DAY_OF_1970: i32 = 2_440_588;
 
 /// Monotonic instant, in microseconds since a start that the caller chose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,19 +80,20 @@ impl fmt::Display for UnixTime {
     }
 }
 
-/// Returns year, month and day of a number of days since 1970, in the Gregorian calendar. Its eras of 400 years begin
-/// in March, so that the leap day is the last of its year.
-pub(crate) const fn civil(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = year_of_era + era * 400;
-    (if month <= 2 { year + 1 } else { year }, month, day)
+/// Returns year, month and day of a number of days since 1970, in the Gregorian calendar.
+pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
+    let day_of_era = i32::try_from(days.rem_euclid(ERA_DAYS)).unwrap_or_default();
+    let date = Date::from_julian_day(JULIAN_DAY_OF_1970 + day_of_era).unwrap_or(Date::MIN);
+    let (year, month, day) = date.to_calendar_date();
+    (i64::from(year) + days.div_euclid(ERA_DAYS) * ERA_YEARS, u8::from(month).into(), day.into())
+}
+
+/// Reverses [`civil`]. Returns `None` if the calendar has no such day.
+pub(crate) fn days_since_1970(year: u16, month: u8, day: u8) -> Option<i64> {
+    let year = i64::from(year);
+    let year_of_era = i32::try_from(year % ERA_YEARS).ok()?;
+    let date = Date::from_calendar_date(year_of_era, Month::try_from(month).ok()?, day).ok()?;
+    Some(i64::from(date.to_julian_day() - JULIAN_DAY_OF_1970) + year / ERA_YEARS * ERA_DAYS)
 }
 
 #[cfg(test)]
@@ -100,6 +108,7 @@ mod tests {
             (951_782_400, "2000-02-29T00:00:00Z"),
             (1_777_593_600, "2026-05-01T00:00:00Z"),
             (4_107_542_400, "2100-03-01T00:00:00Z"),
+            (253_402_300_800, "10000-01-01T00:00:00Z"),
             (-1, "1969-12-31T23:59:59Z"),
         ] {
             assert_eq!(UnixTime(seconds).to_string(), text);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::time::{UnixTime, civil};
+use crate::time::{UnixTime, civil, days_since_1970};
 
 const SECONDS: i64 = 86_400;
 
@@ -26,18 +26,15 @@ impl Day {
     /// Parses `2026-11-30`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.splitn(3, '-').map(|number| number.parse::<u16>().ok().map(i64::from));
-        let (year, month, day) = (numbers.next()??, numbers.next()??, numbers.next()??);
-        // This is the inverse of `civil`, whose years begin in March.
-        let (shifted_year, shifted_month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
-        let leap_days = shifted_year / 4 - shifted_year / 100 + shifted_year / 400;
-        let days = shifted_year * 365 + leap_days + (153 * shifted_month + 2) / 5 + day - 1 - 719_468;
-        (days >= 0 && civil(days) == (year, month, day)).then_some(Self(days))
+        let (year, rest) = text.split_once('-')?;
+        let (month, day) = rest.split_once('-')?;
+        let days = days_since_1970(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?)?;
+        (days >= 0).then_some(Self(days))
     }
 
     /// Returns the first and the last day of its month.
     #[must_use]
-    pub const fn month(self) -> (Self, Self) {
+    pub fn month(self) -> (Self, Self) {
         let first = self.0 - civil(self.0).2 + 1;
         let in_next = first + 31;
         (Self(first), Self(in_next - civil(in_next).2))

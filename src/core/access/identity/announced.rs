@@ -7,6 +7,9 @@
 //! The `uid` is the one field that relays of every release pass on unchanged, and that a seal covers. It travels once for each lane, not
 //! with each message. It has room only for the beginning of the issuer's key id.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use super::{KeyId, Principal};
 use crate::limits::{SERIAL_BYTES_MAX, UID_BYTES_MAX};
 use crate::time::UnixTime;
@@ -16,7 +19,6 @@ pub(super) const ISSUER_BYTES: usize = 8;
 /// Size of the certificate's start, in seconds since 1970 and big-endian.
 const START_BYTES: usize = 5;
 const SEPARATOR: char = '.';
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 const _: () = assert!(16 + 1 + (4 * (ISSUER_BYTES + START_BYTES + SERIAL_BYTES_MAX)).div_ceil(3) <= UID_BYTES_MAX);
 
@@ -29,10 +31,9 @@ impl Principal {
             let start = start.0.clamp(0, (1 << (8 * START_BYTES)) - 1).to_be_bytes();
             let issuer = issuer.0.into_iter().take(ISSUER_BYTES);
             let start = start.into_iter().skip(size_of::<i64>() - START_BYTES);
-            let bytes = issuer.chain(start).chain(serial.iter().copied().take(SERIAL_BYTES_MAX));
-            let values = regroup(bytes, 8, 6);
+            let bytes = Vec::from_iter(issuer.chain(start).chain(serial.iter().copied().take(SERIAL_BYTES_MAX)));
             uid.push(SEPARATOR);
-            uid.extend(values.into_iter().filter_map(|value| DIGITS.get(usize::from(value)).copied().map(char::from)));
+            URL_SAFE_NO_PAD.encode_string(bytes, &mut uid);
         }
         uid
     }
@@ -52,9 +53,9 @@ pub fn plain_uid(announced: &str) -> &str {
 
 fn read(uid: &str) -> Option<(KeyId, UnixTime, Box<[u8]>)> {
     let (_, digits) = uid.split_once(SEPARATOR)?;
-    let value = |digit| u8::try_from(DIGITS.iter().position(|known| *known == digit)?).ok();
-    let values: Vec<u8> = digits.bytes().map(value).collect::<Option<_>>()?;
-    let mut bytes = regroup(values.into_iter(), 6, 8);
+    // The bits after the last whole byte are ignored. The decoder would refuse some, so zeros complete the last group of digits.
+    let groups = digits.to_owned() + &"A".repeat(digits.len().next_multiple_of(4) - digits.len());
+    let mut bytes = URL_SAFE_NO_PAD.decode(groups).ok()?;
     bytes.truncate(digits.len() * 6 / 8);
 
     let (known, rest) = bytes.split_first_chunk::<ISSUER_BYTES>()?;
@@ -63,12 +64,6 @@ fn read(uid: &str) -> Option<(KeyId, UnixTime, Box<[u8]>)> {
     *issuer.0.first_chunk_mut()? = *known;
     let start = start.iter().fold(0, |seconds, byte| seconds << 8 | i64::from(*byte));
     Some((issuer, UnixTime(start), serial.into()))
-}
-
-/// Joins groups of `from` bits, and cuts them into groups of `to` bits. Zeros fill the last one.
-fn regroup(groups: impl Iterator<Item = u8>, from: u8, to: usize) -> Vec<u8> {
-    let bits: Vec<u8> = groups.flat_map(|group| (0..from).rev().map(move |place| group >> place & 1)).collect();
-    bits.chunks(to).map(|bits| bits.iter().fold(0, |group, bit| group << 1 | bit) << (to - bits.len())).collect()
 }
 
 #[cfg(test)]
