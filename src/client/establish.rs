@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{CLIENT_NAME_BYTES_MAX, CONTROL_BYTES_MAX_BEFORE_HELLO};
 use glocal_wire::control::{Control, FEATURE_UNREACHED, Hello, PROTOCOL_VERSION, Welcome};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
@@ -173,8 +174,7 @@ pub(crate) fn random() -> u64 {
 
 /// Returns the pause before the next dial. It doubles from `min` to `max` and is shortened by up to half at random.
 pub(crate) fn pause(failures: u32, min: Duration, max: Duration, random: u64) -> Duration {
-    let factor = 1u32 << failures.min(31);
-    let full = min.saturating_mul(factor).min(max);
+    let full = Backoff { first: min, longest: max }.nth(failures);
     // Clients that lost one broker at the same moment must not all come back at once.
     let permille = u32::try_from(random % 501).unwrap_or(0);
     full - full * permille / 1000

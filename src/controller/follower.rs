@@ -20,6 +20,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_client::PemSource;
 use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS};
+use glocal_core::backoff::Backoff;
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Authorities, Chain, Controller, EnrollError, roots_parameter};
@@ -98,7 +99,7 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
         wait.borrow_mut().failure = Some(failure);
         has_waited = true;
         tokio::time::sleep(pause).await;
-        pause = PAUSE_MAX.min(pause * 2);
+        pause = Backoff { first: LOOK, longest: PAUSE_MAX }.after(pause);
     }
 }
 
@@ -346,7 +347,7 @@ async fn keep_fetching(context: &Context) {
             _ = tokio::time::timeout(pause - LOOK, changes.changed()) => {}
             () = controller_returns(context) => {}
         }
-        pause = rest::pause_max(context).min(pause * 2);
+        pause = Backoff { first: LOOK, longest: rest::pause_max(context) }.after(pause);
     }
 }
 
@@ -497,7 +498,7 @@ async fn keep_renewing(context: &Context) {
                 .enrolment
                 .set_warning("renewal", failure.map(|error| format!("the certificate was not renewed: {error}")));
             not_before = context.clock.now().plus_millis(pause.as_secs() * 1000);
-            pause = rest::pause_max(context).min(pause * 2);
+            pause = Backoff { first: LOOK, longest: rest::pause_max(context) }.after(pause);
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -11,7 +11,7 @@
 //!
 //! | modules | contents |
 //! | --- | --- |
-//! | [`limits`], [`time`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
+//! | [`limits`], [`time`], [`backoff`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
 //! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`call`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
 //! | [`origin`] | the place and time at which a copied message was first stored |
 //! | [`outcome`] | the meaning of each refusal and drop for the operator |
@@ -28,6 +28,7 @@
 //! | [`control`] | owner of subscriptions, interest and topology; it publishes the tables |
 
 pub mod access;
+pub mod backoff;
 pub mod call;
 pub mod control;
 pub mod count;

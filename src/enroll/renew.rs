@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use glocal_client::{ConnectOptions, Event, PemSource};
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{CERTIFICATE_AHEAD_SECONDS_MAX, EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
 use glocal_core::time::UnixTime;
 use tokio::sync::broadcast::Receiver;
@@ -15,6 +16,9 @@ use crate::{Authorities, Chain, Controller, EnrollError, Waiting, est, file, roo
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const LOOK: Duration = Duration::from_secs(1);
+const USUAL_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: RENEWAL_PAUSE_SECONDS_MAX };
+/// Pauses of a client that cannot connect until its certificate is renewed.
+const URGENT_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: EXPIRED_PAUSE_SECONDS_MAX };
 
 /// Result of [`renew_if_due`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +54,7 @@ pub async fn keep_renewed(options: ConnectOptions) {
             }
         };
         let is_valid = Chain::of(&options).is_ok_and(|chain| crate::now() <= chain.ends());
-        pause_s = (pause_s * 2).min(if is_valid { RENEWAL_PAUSE_SECONDS_MAX } else { EXPIRED_PAUSE_SECONDS_MAX });
+        pause_s = if is_valid { USUAL_PAUSES_S.after(pause_s) } else { URGENT_PAUSES_S.after(pause_s) };
         sleep_until(next).await;
     }
 }
@@ -70,7 +74,7 @@ pub async fn renew_when_refused(options: ConnectOptions, mut events: Receiver<Ev
             Some(Ok(Event::Refused { .. })) | None => {
                 let failure = follow_rekey(&options).await.err();
                 is_refused = failure.as_ref().is_some_and(EnrollError::is_transient);
-                pause_s = if is_refused { EXPIRED_PAUSE_SECONDS_MAX.min(pause_s * 2) } else { 1 };
+                pause_s = if is_refused { URGENT_PAUSES_S.after(pause_s) } else { 1 };
                 if let Some(error @ EnrollError::Refused(_)) = failure {
                     tracing::warn!("the certificate was not renewed: {error}");
                 }

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use self::failure::Failure;
 use self::table::{TABLE, Table};
 use crate::consumer::Consumer;
-use crate::end::Backoff;
+use crate::end::Pauses;
 use crate::host::Problem;
 use crate::log::{Log, Notice, Side, shortened};
 use crate::queue::{HOLD, Queue};
@@ -95,16 +95,16 @@ impl<'f> Writer<'f> {
     }
 
     pub(crate) async fn run(&self) -> Infallible {
-        let mut backoff = Backoff::default();
+        let mut pauses = Pauses::default();
         loop {
             self.queue.abandon_after(HOLD);
             let problem = match self.open().await {
-                Ok(table) => self.write_all(&Arc::new(table), &mut backoff).await,
+                Ok(table) => self.write_all(&Arc::new(table), &mut pauses).await,
                 Err(failure) => failure.into_problem(),
             };
             self.queue.set_window(0);
             self.waits(&problem);
-            backoff.pause().await;
+            pauses.pause().await;
         }
     }
 
@@ -127,7 +127,7 @@ impl<'f> Writer<'f> {
     }
 
     /// Inserts batches until one fails for another reason than its rows. Its messages stay in the queue.
-    async fn write_all(&self, table: &Arc<Table>, backoff: &mut Backoff) -> Problem {
+    async fn write_all(&self, table: &Arc<Table>, pauses: &mut Pauses) -> Problem {
         self.queue.set_window(BATCH_ROWS_MAX);
         let mut rows_max = BATCH_ROWS_MAX;
         let mut next = None;
@@ -139,7 +139,7 @@ impl<'f> Writer<'f> {
             match self.answer(added, true).await {
                 Ok(added) => {
                     self.notice.ends();
-                    backoff.reset();
+                    pauses.reset();
                     rows_max = (2 * rows_max).min(BATCH_ROWS_MAX);
                     next = self.insert(table, rows, rows_max);
                     self.acknowledge(rows, added).await;

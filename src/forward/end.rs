@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use glocal_client::{Client, ConnectOptions, PemSource};
 use glocal_core::access::identity::leaf_name;
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{CLIENT_REDIAL_MS_MIN, MAX_PAYLOAD_BYTES_CEILING};
 use glocal_core::name::TenantId;
 use rustls_pki_types::CertificateDer;
@@ -21,8 +22,9 @@ use crate::route::FabricTenant;
 const PULL_BUFFER_BYTES: usize = MAX_PAYLOAD_BYTES_CEILING as usize * 17 / 8;
 /// Silence after which the source's broker gets a ping. It answers each pull sooner.
 const SOURCE_SILENCE: Duration = Duration::from_secs(5);
-/// Longest pause between two attempts.
-const LONG_PAUSE: Duration = Duration::from_secs(2);
+/// Pauses between two attempts.
+const BACKOFF: Backoff<Duration> =
+    Backoff { first: Duration::from_millis(CLIENT_REDIAL_MS_MIN), longest: Duration::from_secs(2) };
 /// Wait for room in the receiver's connection. The target has its own deadline, which knows the size of the messages.
 pub(crate) const NO_DEADLINE: Duration = Duration::from_secs(24 * 3_600);
 
@@ -40,7 +42,7 @@ pub(crate) struct End<'l> {
 
 /// Pauses between attempts, which grow until one succeeds.
 #[derive(Default)]
-pub(crate) struct Backoff(Duration);
+pub(crate) struct Pauses(Duration);
 
 impl<'l> End<'l> {
     pub(crate) fn source(context: &str, log: &'l Log<'l>) -> Result<Self, Problem> {
@@ -86,7 +88,7 @@ impl<'l> End<'l> {
         if let Some(client) = present.filter(Client::is_connected) {
             return client;
         }
-        let mut backoff = Backoff::default();
+        let mut pauses = Pauses::default();
         loop {
             match Box::pin(self.connect()).await {
                 Ok(client) => {
@@ -96,7 +98,7 @@ impl<'l> End<'l> {
                 }
                 Err(error) => self.notice.waits(&format!("context '{}' cannot connect", self.context), &error),
             }
-            backoff.pause().await;
+            pauses.pause().await;
         }
     }
 
@@ -123,9 +125,9 @@ impl<'l> End<'l> {
     }
 }
 
-impl Backoff {
+impl Pauses {
     pub(crate) async fn pause(&mut self) {
-        self.0 = (2 * self.0).clamp(Duration::from_millis(CLIENT_REDIAL_MS_MIN), LONG_PAUSE);
+        self.0 = BACKOFF.after(self.0);
         tokio::time::sleep(self.0).await;
     }
 

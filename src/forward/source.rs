@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::consumer::{Consumer, Trouble, Wanted};
 use crate::database::Writer;
-use crate::end::{Backoff, End};
+use crate::end::{End, Pauses};
 use crate::host::{Host, Problem};
 use crate::life::Life;
 use crate::log::{Log, Notice, Side};
@@ -48,7 +48,7 @@ pub(crate) struct Source<'f> {
     queue: &'f Queue,
     log: &'f Log<'f>,
     notice: Notice<'f>,
-    backoff: Backoff,
+    pauses: Pauses,
     /// Creation time of the consumer that the user was last told of.
     announced: Option<SystemTime>,
     /// True if the last run has waited for repeats in vain. The next run then does not wait for them: two forwards on one consumer could
@@ -120,7 +120,7 @@ impl<'f> Source<'f> {
             queue,
             log,
             notice,
-            backoff: Backoff::default(),
+            pauses: Pauses::default(),
             announced: None,
             skips_repeats: false,
             losses: Losses::default(),
@@ -145,7 +145,7 @@ impl<'f> Source<'f> {
                 Err(Trouble::Passing(error)) => self.waits(&cause(self.log.host, &client, error)),
                 Err(Trouble::Held(error)) => self.waits(&error),
             }
-            self.backoff.pause().await;
+            self.pauses.pause().await;
         }
     }
 
@@ -237,7 +237,7 @@ impl<'f> Source<'f> {
             }
             self.tell_losses(run.shows_losses);
             self.notice.ends();
-            self.backoff.reset();
+            self.pauses.reset();
             match run.repeats.after_pull() {
                 Step::Pull => {}
                 Step::Pause => sleep(RATE_PAUSE).await,

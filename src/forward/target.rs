@@ -12,7 +12,7 @@ use glocal_client::{Client, ErrorKind, RequestError, Stored, Storing, StreamErro
 use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::end::{Backoff, End, NO_DEADLINE};
+use crate::end::{End, NO_DEADLINE, Pauses};
 use crate::log::{Log, Notice, Side};
 use crate::queue::{HOLD, Queue};
 use crate::refusal;
@@ -31,7 +31,7 @@ pub(crate) struct Target<'f> {
     queue: &'f Queue,
     log: &'f Log<'f>,
     notice: Notice<'f>,
-    backoff: Backoff,
+    pauses: Pauses,
     /// True if the receiver's stream takes a time to live; `None` until it has answered such a message.
     takes_ttl: Option<bool>,
 }
@@ -58,7 +58,7 @@ struct Sent {
 impl<'f> Target<'f> {
     pub(crate) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log<'f>) -> Self {
         let notice = log.notice(Side::Receiver, format!("{} stores messages again", end.title()));
-        Self { end, queue, log, notice, backoff: Backoff::default(), takes_ttl: None }
+        Self { end, queue, log, notice, pauses: Pauses::default(), takes_ttl: None }
     }
 
     pub(crate) async fn run(mut self) -> Infallible {
@@ -84,7 +84,7 @@ impl<'f> Target<'f> {
                 // The connection may be dead, and must not deliver its messages between later ones.
                 client.close().await;
             }
-            self.backoff.pause().await;
+            self.pauses.pause().await;
         }
     }
 
@@ -127,7 +127,7 @@ impl<'f> Target<'f> {
             if let Err(error) = self.settle(0, answer).await {
                 return error;
             }
-            self.backoff.reset();
+            self.pauses.reset();
             self.queue.set_window((self.queue.window() + 1).min(CLIENT_IN_FLIGHT_DEFAULT));
         }
     }

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{ErrorKind, Headers, OpenError, Origin, Sealer, StoredMessage};
+use glocal_core::backoff::Backoff;
 use serde_json::{Value, json};
 
 use super::damage;
@@ -25,7 +26,7 @@ Examples:
   glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
 
 /// Shortest and longest pause of `--follow` between two looks for a new message.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
+const PAUSES: Backoff<Duration> = Backoff { first: Duration::from_millis(25), longest: Duration::from_millis(400) };
 
 /// Arguments of `glocal stream get`.
 #[derive(Debug, clap::Args)]
@@ -108,7 +109,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 
 /// Waits for the next matching message. It needs no consumer, and so no further rights.
 async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<Entry> {
-    let (mut pause, longest) = PAUSES;
+    let mut pause = PAUSES.first;
     let mut last_seq = None;
     loop {
         if let Some(entry) = Entry::next(home, &args.stream, &args.subject, from).await? {
@@ -117,8 +118,8 @@ async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<
         // No message up to that sequence matches, so the next search begins after it.
         *from = last_seq.map_or(*from, |seq: u64| seq.saturating_add(1).max(*from));
         tokio::time::sleep(pause).await;
-        pause = longest.min(2 * pause);
-        let info = if pause == longest { home.info_if_told(&args.stream).await } else { None };
+        pause = PAUSES.after(pause);
+        let info = if pause == PAUSES.longest { home.info_if_told(&args.stream).await } else { None };
         last_seq = info.map(|info| info.state.last_seq);
         if let Some(seq) = last_seq.filter(|seq| *from > args.from && seq.saturating_add(1) < *from) {
             complain("warning", &format!("the stream has gone back to message {seq}, as after a restore"));

@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{HEALTH_LOOK_MS_MIN, HEALTH_RENAMING_MS_MIN, HEALTH_REWORDING_MS_MIN};
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
@@ -14,6 +15,7 @@ use glocal_node::ops::problems::{self, Report};
 
 const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
 const PAUSE_MAX: Duration = Duration::from_millis(glocal_core::limits::HEALTH_LOOK_MS_MAX);
+const BACKOFF: Backoff<Duration> = Backoff { first: super::LOOK, longest: PAUSE_MAX };
 /// Ratio of the pause to the time that a health check takes. So a broker with many tenants checks less often.
 const PAUSE_FACTOR: u32 = 50;
 
@@ -58,7 +60,7 @@ pub(super) async fn keep_reporting(context: &Context) {
         }
         let failure = send(context, &draft.report.health).await.err();
         // A report without an answer may have arrived, so the next one is sent in any case.
-        (sent, pause) = if failure.is_none() { (Some(draft), usual) } else { (None, (pause * 2).min(PAUSE_MAX)) };
+        (sent, pause) = if failure.is_none() { (Some(draft), usual) } else { (None, BACKOFF.after(pause)) };
         let warning = failure.map(|error| format!("the controller misses the reports of this broker: {error}"));
         context.controller.enrolment.set_warning("health", warning);
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{
     USAGE_RECORD_BYTES_MAX, USAGE_SAMPLE_MS, USAGE_UPLOAD_BYTES_PER_SECOND, USAGE_UPLOAD_RECORDS_MAX,
 };
@@ -63,7 +64,7 @@ pub(super) async fn keep_sending(context: &Context) {
         pause = match &failure {
             None => LOOK,
             Some(EnrollError::Refused(_)) => PAUSE_MAX,
-            Some(_) => PAUSE_MAX.min(pause * 2),
+            Some(_) => Backoff { first: LOOK, longest: PAUSE_MAX }.after(pause),
         };
         due = Instant::now() + pause;
         if let Some(error) = failure {

@@ -1,11 +1,16 @@
 //! Computes the back-off, with jitter, before a broker reconnects to another broker. It also chooses which transport to try first: UDP or a
 //! tunnel.
 
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{
     DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN,
     TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX, UDP_SHORT_LIFE_MS, UDP_SHORT_LIVES_MAX, UDP_TRIAL_MS_MAX, UDP_TRIAL_MS_MIN,
 };
 use glocal_core::time::Time;
+
+const REDIAL_MS: Backoff<u64> = Backoff { first: REDIAL_MS_MIN, longest: REDIAL_MS_MAX };
+const TUNNEL_PREFERENCE_MS: Backoff<u64> = Backoff { first: TUNNEL_FIRST_MS, longest: TUNNEL_FIRST_MS_MAX };
+const UDP_TRIAL_MS: Backoff<u64> = Backoff { first: UDP_TRIAL_MS_MIN, longest: UDP_TRIAL_MS_MAX };
 
 /// Back-off between attempts to dial one edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +53,7 @@ impl Redial {
     /// (`duplicate`).
     pub fn ended(&mut self, duplicate: bool, lived_ms: u64) {
         self.duplicate = duplicate;
-        self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { (self.pause_ms * 2).min(REDIAL_MS_MAX) };
+        self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { REDIAL_MS.after(self.pause_ms) };
     }
 
     /// Returns the next pause of a metered edge, after an attempt or a bridge that lasted for `lived_ms`. It grows with the length of the
@@ -77,14 +82,14 @@ impl Redial {
         }
         self.short_lives = 0;
         self.tunnel_first_until = now.plus_millis(self.tunnel_first_ms);
-        self.tunnel_first_ms = (2 * self.tunnel_first_ms).min(TUNNEL_FIRST_MS_MAX);
+        self.tunnel_first_ms = TUNNEL_PREFERENCE_MS.after(self.tunnel_first_ms);
         true
     }
 
     /// Returns the time that a bridge in a tunnel waits before it tries UDP again, after `trials` that have failed.
     #[must_use]
     pub fn udp_trial_ms(&self, trials: u32, now: Time) -> u64 {
-        let pause_ms = UDP_TRIAL_MS_MIN.saturating_mul(2_u64.saturating_pow(trials)).min(UDP_TRIAL_MS_MAX);
+        let pause_ms = UDP_TRIAL_MS.nth(trials);
         pause_ms.max(self.tunnel_first_until.micros_since(now).div_ceil(1_000))
     }
 

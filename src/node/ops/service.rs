@@ -9,6 +9,8 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use glocal_core::backoff::Backoff;
+
 use crate::context::Context;
 
 /// Number of notifications within the watchdog's time limit, so that a late one does not cause a restart.
@@ -52,10 +54,11 @@ impl ServiceManager {
 
     /// Sends a state until the manager has taken it. Its queue may be full while many services start or stop.
     async fn send_until_taken(&self, state: &str) {
-        let mut pause = Duration::from_millis(100);
+        let backoff = Backoff { first: Duration::from_millis(100), longest: Duration::MAX };
+        let mut pause = backoff.first;
         while !self.notify(state) {
             tokio::time::sleep(pause).await;
-            pause = pause.saturating_mul(2);
+            pause = backoff.after(pause);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tracks failed reloads: refused files, and bundles that could not be stored. The broker retries them, because a missing file may arrive
 //! later.
 
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{RELOAD_RETRY_MS_MAX, RELOAD_RETRY_MS_MIN};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
@@ -80,7 +81,7 @@ impl Pending {
 
 /// Returns the pause after this number of consecutive failures. It doubles up to a limit.
 fn pause_ms(failures: u32) -> u64 {
-    (RELOAD_RETRY_MS_MIN << failures.saturating_sub(1).min(16)).min(RELOAD_RETRY_MS_MAX)
+    Backoff { first: RELOAD_RETRY_MS_MIN, longest: RELOAD_RETRY_MS_MAX }.nth(failures.saturating_sub(1))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! clock is clearly wrong: it would undo the operator's decision.
 
 use super::Head;
+use crate::backoff::Backoff;
 use crate::limits::{RESIGN_RETRY_MS_MAX, RESIGN_RETRY_MS_MIN, RESIGN_SETTLE_SECONDS_MAX};
 use crate::name::NodeId;
 use crate::time::UnixTime;
@@ -142,10 +143,8 @@ const fn lifetime(head: &Head) -> i64 {
 
 /// Returns the pause after `failures` failures in a row, in milliseconds. It doubles up to a maximum.
 #[must_use]
-pub const fn resign_pause_ms(failures: u32) -> u64 {
-    let doublings = if failures > 20 { 20 } else { failures.saturating_sub(1) };
-    let pause = RESIGN_RETRY_MS_MIN << doublings;
-    if pause > RESIGN_RETRY_MS_MAX { RESIGN_RETRY_MS_MAX } else { pause }
+pub fn resign_pause_ms(failures: u32) -> u64 {
+    Backoff { first: RESIGN_RETRY_MS_MIN, longest: RESIGN_RETRY_MS_MAX }.nth(failures.saturating_sub(1))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! after a loss. It stops growing when round trips show a queue, so that it does not fill the lanes on its path. The
 //! sizes and times are in [`crate::limits`].
 
+use crate::backoff::Backoff;
 use crate::limits::{
     RELIABLE_BACKOFF_MS_MAX, RELIABLE_QUEUE_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX,
     RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST, RELIABLE_WINDOW_BYTES_MAX, RELIABLE_WINDOW_BYTES_MIN,
@@ -133,7 +134,7 @@ impl Window {
         let max = RELIABLE_BACKOFF_MS_MAX * 1000;
         let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000).min(max);
         let once = smoothed.saturating_add(4 * self.variance_micros.min(max)).max(RELIABLE_TIMEOUT_MS_MIN * 1000);
-        once.saturating_mul(1 << self.backoff.min(8)).min(max).max(self.repair_micros())
+        Backoff { first: once, longest: max }.nth(self.backoff).max(self.repair_micros())
     }
 
     /// Returns the time in which a bridge repairs its lost packets by itself. An earlier retransmission would only halve

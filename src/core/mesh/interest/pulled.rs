@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::stream::{LONG_LEASE, Pull, Start, Update};
 use super::{Change, List, Sum};
+use crate::backoff::Backoff;
 use crate::limits::{
     INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_RENEW_MS, INTEREST_RESEND_MS, INTEREST_RETRY_MS,
     INTEREST_RETRY_MS_MAX, METERED_REST_MS,
@@ -100,8 +101,7 @@ impl Pulled {
         self.end_staging();
         self.asked = now;
         self.since = now;
-        self.retry_ms = if self.retry_ms == 0 { INTEREST_RETRY_MS } else { self.retry_ms * 2 };
-        self.retry_ms = self.retry_ms.min(INTEREST_RETRY_MS_MAX);
+        self.retry_ms = Backoff { first: INTEREST_RETRY_MS, longest: INTEREST_RETRY_MS_MAX }.after(self.retry_ms);
         // The checksum omits the sizes of queue groups. If a group has several members, an impossible checksum requests the whole
         // list.
         let no_list = Sum { digest: 0, count: u64::MAX };

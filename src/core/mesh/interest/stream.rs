@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::views::{View, Views};
 use super::{Change, Interest, Local, Sum};
+use crate::backoff::Backoff;
 use crate::limits::{
     INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_RESEND_MS,
     INTEREST_RETRY_MS_MAX, INTEREST_UPDATE_BYTES_MAX, INTEREST_UPDATE_ENTRY_BYTES, INTEREST_UPDATES_AT_ONCE,
@@ -290,7 +291,8 @@ impl Streams {
         self.streams.retain(|_, stream| stream.lease > now);
         for stream in self.streams.values_mut() {
             if stream.is_outstanding() && now >= stream.sent_at.plus_millis(stream.resend_ms) {
-                stream.resend_ms = (stream.resend_ms * 2).min(INTEREST_RETRY_MS_MAX);
+                let backoff = Backoff { first: INTEREST_RESEND_MS, longest: INTEREST_RETRY_MS_MAX };
+                stream.resend_ms = backoff.after(stream.resend_ms);
                 stream.sent_at = now;
                 // A long lease is only for a broker that answers. One that has ended the stream in a cut would get lists in vain.
                 stream.lease = stream.lease.min(now.plus_millis(INTEREST_LEASE_MS));

@@ -3,6 +3,7 @@
 //! A new proposal voids the answer to the last one, and each round sends two records to all brokers. A hub that has just started answers
 //! its sites only after seconds. So an edge that is calm or metered waits long at first, and doubles each later wait.
 
+use crate::backoff::Backoff;
 use crate::limits::{LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};
 use crate::mesh::edge::Pace;
 
@@ -31,7 +32,7 @@ impl Patience {
 
     pub(super) fn note_proposal(&mut self) {
         self.waited_ticks = 0;
-        self.limit_ticks = (2 * self.limit_ticks).min(self.longest_ticks);
+        self.limit_ticks = Backoff { first: LINK_PATIENCE_TICKS, longest: self.longest_ticks }.after(self.limit_ticks);
     }
 
     pub(super) const fn note_agreement(&mut self) {
