@@ -310,7 +310,7 @@ SECTIONS {
     *(.text._ZN13glocal_engine7session4mqtt7publish60_$LT$impl$u20$glocal_engine..session..mqtt..state..State$GT$7attempt17h*)
     *(.text._ZN13glocal_engine7session6client6Client3pay17h*)
     *(.text._ZN13glocal_engine7session6client6Client5offer17h*)
-    *(.text._ZN13glocal_engine7session6client6Client7publish17h*)
+    *(.text._ZN13glocal_engine7session6client10publishing*Client*7publish17h*)
     *(.text._ZN4core3ptr50drop_in_place$LT$tokio..sync..notify..Notified$GT$17h*)
     *(.text._ZN4core3ptr62drop_in_place$LT$glocal_engine..deliver..publish..Progress$GT$17h*)
     *(.text._ZN4core3ptr70drop_in_place$LT$glocal_engine..deliver..publish..awaited..Awaited$GT$17h*)

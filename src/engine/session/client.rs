@@ -8,16 +8,12 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
-use glocal_core::keys::TenantKey;
-use glocal_core::limits::{
-    RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, TURN_REPLIES_BYTES_MAX, WORK_OPERATION, WORK_PUBLISH,
-};
+use glocal_core::limits::{TURN_REPLIES_BYTES_MAX, WORK_OPERATION};
 use glocal_core::mqtt::session_group;
 use glocal_core::name::{Class, Filter, QueueGroup};
-use glocal_core::policy::{Read, Rule};
+use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
 use glocal_core::queue::session::{Dialect, SessionHandle};
@@ -25,16 +21,13 @@ use glocal_core::quota::work::Work;
 use glocal_core::sender::{self, SENDER_PREFIX};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use hashbrown::HashSet;
 
 use crate::deliver::batch::{Batch, Prepared};
-use crate::deliver::home::Taker;
-use crate::deliver::local::Uncollected;
-use crate::deliver::publish::{Progress, Publisher, Reached, publish};
-use crate::deliver::queued::{Entering, MqttFacts, Plan};
+use crate::deliver::publish::Progress;
+use crate::deliver::queued::MqttFacts;
 use crate::deliver::reliable;
 use crate::driver::Command;
-use crate::message::matches::{MatchCache, Pause};
+use crate::message::matches::MatchCache;
 use crate::message::queued::Copies;
 use crate::message::sender::Sender;
 use crate::message::{Body, Message, Plain};
@@ -50,14 +43,14 @@ mod calls;
 mod device;
 mod identity;
 mod pending_notices;
+mod publishing;
 mod pulls;
 mod quota;
 
 use accepted::Accepted;
-use cache::{Resolution, Unresolved};
-use calls::Caller;
+use cache::Resolution;
 pub(crate) use identity::Identity;
-use pending_notices::PendingNotices;
+use publishing::Publishes;
 use quota::PublishQuota;
 
 /// Results of a session machine, which its caller must carry out.
@@ -149,21 +142,6 @@ pub(crate) struct Outgoing<'m> {
     pub(crate) mqtt: Option<&'m MqttFacts<'m>>,
 }
 
-impl<'m> Outgoing<'m> {
-    /// Returns the message that goes to subscribers.
-    fn message(&self, resolution: &'m Resolution, sender: &'m Arc<Sender>, incarnation: u64, seq: u64) -> Message<'m> {
-        Message {
-            reply: self.reply,
-            headers: self.headers,
-            payload: self.payload,
-            ttl_ms: self.ttl_ms,
-            seq,
-            reply_token: (!self.reply.is_empty()).then_some(sender.info.session),
-            ..resolution.pattern(sender, incarnation)
-        }
-    }
-}
-
 /// Reason why a publish was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unpublished<'m> {
@@ -204,27 +182,15 @@ pub(crate) struct Client {
     session: Arc<SessionHandle>,
     sender: Arc<Sender>,
     default_class: Class,
-    seqs: [u64; 4],
-    turn: u64,
     cache: MatchCache<Resolution>,
-    /// Time since which a publish waits for room.
-    waiting: Option<Time>,
     /// True if a wait was postponed to free lists of subscribers first. The next publish then waits.
     owes_wait: bool,
     /// Current publish, if its copies need more than one turn.
     begun: Option<Progress>,
     quota: PublishQuota,
-    accepted: Accepted,
-    /// Tenants for which this session is announced as a publisher.
-    announced: HashSet<TenantKey>,
-    /// Tenant of the last announced publish.
-    announced_last: Option<TenantKey>,
+    publishes: Publishes,
     /// Made for the session's first pull or listener.
     puller: Option<Box<Puller>>,
-    /// Made for the first publish without a number that misses a broker.
-    pending_notices: Option<Box<PendingNotices>>,
-    /// Made for the first request under a grant.
-    caller: Option<Box<Caller>>,
     /// True once the puller knows that the session has ended.
     is_closed: bool,
 }
@@ -251,19 +217,12 @@ impl Client {
             sender: Sender::local(handle, shared.own, identity.id, &identity.principal),
             session: Arc::clone(&session),
             default_class,
-            seqs: [0; 4],
-            turn: identity.id,
             cache: MatchCache::new(account, lists, Some(session)),
-            waiting: None,
             owes_wait: false,
             begun: None,
             quota: PublishQuota::new(tenant, now),
-            accepted,
-            announced: HashSet::new(),
-            announced_last: None,
+            publishes: Publishes::new(identity.id, accepted),
             puller: None,
-            pending_notices: None,
-            caller: None,
             is_closed: false,
         }
     }
@@ -355,7 +314,7 @@ impl Client {
         let Body { headers, payload, .. } = body;
         let bytes = name.len() + headers.len() + payload.len();
         // Payment comes last, so that a message that takes the general path for another reason is not charged here.
-        if self.announced_last != Some(tenant.key().own())
+        if self.publishes.announced_last != Some(tenant.key().own())
             || tenant.replies().are_awaited(resolution.name.name().as_str(), now)
             || effects.batch.must_wait(&self.quota.tenant, now).is_some()
             || !self.quota.pay_at_once(class, bytes as u64, now)
@@ -365,11 +324,10 @@ impl Client {
 
         effects.batch.work.add(WORK_OPERATION);
         effects.batch.work.add_bytes(bytes);
-        self.turn = self.turn.wrapping_add(1);
-        let seq = next_seq(&mut self.seqs, class);
+        let seq = self.publishes.number_next(class);
         let whole = || Message { headers, payload, seq, ..resolution.pattern(&self.sender, shared.incarnation()) };
         let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
-        self.accepted.add(tenant, class, payload.len(), is_wanted);
+        self.publishes.accepted.add(tenant, class, payload.len(), is_wanted);
         resolution.note_withheld(now);
         if !effects.batch.finished.is_empty() {
             effects.end_finished();
@@ -441,7 +399,7 @@ impl Client {
 
     /// Appends all waiting notices about publishes that have missed a broker.
     pub(crate) fn tell_missed(&mut self, effects: &mut Effects) {
-        if let Some(pending_notices) = &mut self.pending_notices {
+        if let Some(pending_notices) = &mut self.publishes.pending_notices {
             pending_notices.write(&mut effects.replies);
         }
     }
@@ -472,7 +430,7 @@ impl Client {
 
     /// Ends the processing of the input: updates the counters, and returns unused tokens to the tenant's rate limiter.
     pub(crate) fn finish_input(&mut self, effects: &mut Effects) {
-        self.accepted.flush_counters();
+        self.publishes.accepted.flush_counters();
         if self.settle(&mut effects.batch.work) {
             // A session that waits must not keep a list of subscribers that is not charged.
             self.owes_wait = std::mem::take(&mut effects.waits);
@@ -480,204 +438,6 @@ impl Client {
         }
         self.quota.limiter.refund();
     }
-
-    /// Asks policy for a publish and, if it is permitted, collects its copies in `effects`. If `announces` is true, the
-    /// session's first publish in a tenant waits until this broker knows the interest of other brokers in that tenant.
-    ///
-    /// # Errors
-    /// [`Unpublished`]. A publish waits for room for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so are the next
-    /// ones until there is room. If a part of the message was already sent, the rest waits without this limit.
-    pub(crate) fn publish<'m>(
-        &mut self,
-        identity: &Identity,
-        outgoing: &Outgoing<'m>,
-        announces: bool,
-        now: Time,
-        effects: &mut Effects,
-    ) -> Result<Published, Unpublished<'m>> {
-        effects.batch.work.add(WORK_PUBLISH);
-        let shared = &identity.shared;
-        let class = outgoing.class.unwrap_or(self.default_class);
-
-        // A publish that has begun continues with the same subscribers, even if the table or the policy has changed.
-        let begun = self.begun.take();
-        let held = if begun.is_some() { self.cache.entries.last() } else { None };
-        let (resolution, fresh) = match held {
-            Some(resolution) => (resolution, false),
-            None => {
-                match self.cache.resolve(shared, &identity.principal, class, outgoing.name, &mut effects.batch.work) {
-                    Ok(found) => found,
-                    Err(Unresolved::Denied(reason)) => return Err(Unpublished::Denied(outgoing.name, reason)),
-                    Err(Unresolved::Unfound(pause)) => return Err(unfound(pause, now, effects)),
-                }
-            }
-        };
-        if fresh {
-            identity.log_allowance(Access::Write, outgoing.name, &resolution.rule, effects);
-        }
-
-        let tenant = &resolution.tenant;
-        let class = resolution.class;
-        let is_call = resolution.takes_calls && !outgoing.reply.is_empty();
-        let (principal, session) = (&*identity.principal, &self.session);
-        let entering = Entering { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
-        let mut begun = match begun {
-            Some(begun) => begun,
-            None => {
-                let key = tenant.key().own();
-                if announces && self.announced_last != Some(key) {
-                    self.announced_last = Some(key);
-                    if self.announced.insert(key) {
-                        effects.commands.push(Command::PublishFrom { session: identity.id, tenant: key });
-                        return Err(Unpublished::Later);
-                    }
-                }
-                check(identity, resolution, outgoing)?;
-                let plan = entering.plan(&outgoing.message(resolution, &self.sender, 0, 0), &resolution.found);
-                if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == Taker::Undecided) {
-                    shared.reliable.home.note_wanted(key);
-                    return Err(opening(&mut self.waiting, outgoing.name, now));
-                }
-                if is_call {
-                    self.caller.get_or_insert_default().open(
-                        identity,
-                        &self.quota.tenant,
-                        resolution,
-                        outgoing,
-                        now,
-                    )?;
-                }
-                self.turn = self.turn.wrapping_add(1);
-                let seq = next_seq(&mut self.seqs, class);
-                Progress::new(seq, self.turn).planning(plan.queued(), outgoing.done)
-            }
-        };
-
-        let mut message = outgoing.message(resolution, &self.sender, shared.incarnation(), begun.seq);
-        if let Some(caller) = self.caller.as_ref().filter(|_| is_call) {
-            message.reply = caller.reply();
-        }
-        // A stream that republishes a message passes its stored sender on.
-        let cleaned = sender::without(outgoing.headers).filter(|_| identity.principal.role() != Role::Internal);
-        message.headers = cleaned.as_deref().unwrap_or(outgoing.headers);
-        let is_granted = matches!(resolution.rule, Rule::Grant(_));
-        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&entering) };
-        let home = resolution.home.as_ref().filter(|_| !outgoing.done.store);
-        let reached = match publish(&publisher, &resolution.found, home, &message, &mut begun, now, &mut effects.batch)
-        {
-            Ok(reached) => reached,
-            Err(Uncollected::Paused) => {
-                self.begun = Some(begun);
-                return Err(effects.pause());
-            }
-            // Some receivers have the message already, so it can no longer be refused.
-            Err(Uncollected::Full) if begun.is_under_way() => {
-                self.begun = Some(begun);
-                return Err(Unpublished::Wait(None));
-            }
-            Err(Uncollected::Full) => {
-                if let Some(caller) = self.caller.as_mut().filter(|_| is_call) {
-                    caller.withdraw(identity, resolution, now);
-                }
-                return Err(full(&mut self.waiting, outgoing.name, now));
-            }
-        };
-
-        self.waiting = None;
-        if let Some(seq) = self.seqs.get_mut(class.index()) {
-            *seq += reached.further;
-        }
-        self.accepted.add(tenant, class, outgoing.payload.len(), reached.wanted);
-        let is_repeat = outgoing.done.subscribers || outgoing.done.store || outgoing.done.queues;
-        if is_repeat || identity.principal.role() == Role::Internal || !message.is_counted() {
-            self.accepted.exempt(outgoing.payload);
-        }
-        resolution.note_withheld(now);
-        if let Some(missed) = reached.missed {
-            let pending_notices = self.pending_notices.get_or_insert_default();
-            pending_notices.add(missed, || missed.notice(shared, &resolution.found.routes, 0));
-            pending_notices.write_due(now, &mut effects.replies);
-        }
-        effects.end_finished();
-        let published = published(outgoing, resolution, reached, &begun);
-        reliable::flush_if_large(&mut effects.batch, shared, now);
-        Ok(published)
-    }
-}
-
-/// Returns the next sequence number of a session's messages in a class.
-#[inline]
-fn next_seq(seqs: &mut [u64; 4], class: Class) -> u64 {
-    seqs.get_mut(class.index()).map_or(0, |seq| {
-        *seq += 1;
-        *seq
-    })
-}
-
-/// Returns the result of a publish whose subscribers are not known yet.
-fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'static> {
-    match pause {
-        Pause::Turn => effects.pause(),
-        // The session is woken when it may continue.
-        Pause::Memory => Unpublished::Wait(Some(now.plus_millis(RELIABLE_WAIT_MS_MAX))),
-    }
-}
-
-/// Returns the result of a publish without room: wait, or a refusal after [`RELIABLE_WAIT_MS_MAX`].
-fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
-    let refused_at = waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
-    if now < refused_at { Unpublished::Wait(None) } else { Unpublished::Denied(name, Deny::Congested) }
-}
-
-/// Returns the result of a publish at a site that has not read the subjects of its streams yet.
-#[cold]
-fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
-    match full(waiting, name, now) {
-        Unpublished::Wait(_) => Unpublished::Wait(Some(now.plus_millis(SITE_OPENING_RETRY_MS))),
-        refused => refused,
-    }
-}
-
-fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, progress: &Progress) -> Published {
-    let copies = copies(resolution, progress);
-    if matches!(resolution.rule, Rule::Grant(_)) {
-        // The sender must not learn how many subscribers another tenant has.
-        return Published {
-            class: resolution.class,
-            targets: 1,
-            no_responders: false,
-            pending: reached.pending,
-            copies,
-        };
-    }
-    Published {
-        class: resolution.class,
-        targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
-        no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
-        pending: reached.pending,
-        copies,
-    }
-}
-
-fn copies(resolution: &Resolution, progress: &Progress) -> Copies {
-    let is_guess = resolution.home.is_some_and(|home| home.is_guess);
-    Copies { is_at_home: progress.is_at_home(), is_guess, queued: progress.queued() }
-}
-
-/// Checks the size of a message and its reply subject, which may be empty.
-fn check<'m>(identity: &Identity, resolution: &Resolution, outgoing: &Outgoing<'m>) -> Result<(), Unpublished<'m>> {
-    let Identity { shared, principal, .. } = identity;
-    let reply = outgoing.reply;
-    // Messages of the broker itself pass no parser, and the next broker would close the bridge.
-    if outgoing.payload.len() > shared.max_payload_bytes as usize {
-        return Err(Unpublished::Denied(outgoing.name, Deny::PayloadTooLarge));
-    }
-    // The reply subject of a call is a name of the session's own tenant, and is checked when the call is opened.
-    if reply.is_empty() || resolution.takes_calls {
-        return Ok(());
-    }
-    let checked = shared.policy().check_reply(principal, &resolution.tenant, &resolution.rule, resolution.class, reply);
-    checked.map_err(|reason| Unpublished::Denied(reply, reason))
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ use glocal_core::site::site_form;
 use glocal_core::time::Time;
 use serde_json::Value;
 
-use super::{Client, Effects, Identity, Outgoing, Published, Unpublished, opening};
+use super::publishing::opening;
+use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
 
 /// Store for a plain name.
 enum Choice {
@@ -78,7 +79,7 @@ impl Client {
             return unpaid;
         }
         identity.shared.reliable.home.note_wanted(self.quota.tenant.key());
-        let unpublished = opening(&mut self.waiting, outgoing.name, now);
+        let unpublished = opening(&mut self.publishes.waiting, outgoing.name, now);
         if matches!(unpublished, Unpublished::Denied(..)) {
             self.done();
             self.session.meter().refused.add(1);

@@ -9,7 +9,8 @@ use glocal_core::name::{Class, Destination, Filter};
 use glocal_core::policy::{Read, Write};
 use glocal_core::tenant::Tenant;
 
-use super::{Client, Copies, Effects, Identity, Outgoing, copies};
+use super::publishing::copies;
+use super::{Client, Copies, Effects, Identity, Outgoing};
 use crate::deliver::device::Device;
 use crate::driver::Command;
 use crate::message::sender::Sender;
@@ -38,7 +39,7 @@ impl Client {
 
     /// Returns true if the session has ever published in a class.
     pub(crate) fn has_published(&self, class: Class) -> bool {
-        *class.of(&self.seqs) > 0
+        *class.of(&self.publishes.seqs) > 0
     }
 
     /// Returns the copies that stores have of a publish that waits.
@@ -63,7 +64,7 @@ impl Client {
     /// Adds the command after which this broker knows the interest of other brokers, as before a first publish.
     pub(crate) fn announce(&mut self, effects: &mut Effects) {
         let tenant = self.tenant().key();
-        if self.announced.insert(tenant) {
+        if self.publishes.announced.insert(tenant) {
             effects.commands.push(Command::PublishFrom { session: self.session.id(), tenant });
         }
     }

@@ -86,7 +86,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Publishes as a session does: into prepared copies, if there are any.
 fn publish(client: &mut Client, identity: &Identity, outgoing: &Outgoing<'_>, effects: &mut Effects) -> String {
-    client.announced_last = identity.tenant().map(|tenant| tenant.key());
+    client.publishes.announced_last = identity.tenant().map(|tenant| tenant.key());
     effects.batch.work.begin();
     let message = Body { headers: outgoing.headers, payload: outgoing.payload, nats_tail: b"" };
     if outgoing.ttl_ms.is_none() && client.offer_plain(identity, outgoing.class, outgoing.name, message, NOW, effects) {

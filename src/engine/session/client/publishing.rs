@@ -1,0 +1,340 @@
+//! The general path of a publish: it resolves the name, admits the message, collects its copies, and counts it.
+//!
+//! The steps run for each message, so they are inlined into [`Client::publish`].
+
+use std::sync::Arc;
+
+use glocal_core::access::identity::Role;
+use glocal_core::deny::{Access, Deny};
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, WORK_PUBLISH};
+use glocal_core::name::Class;
+use glocal_core::policy::Rule;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use hashbrown::HashSet;
+
+use super::accepted::Accepted;
+use super::cache::{Resolution, Unresolved};
+use super::calls::Caller;
+use super::pending_notices::PendingNotices;
+use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
+use crate::deliver::home::Taker;
+use crate::deliver::local::Uncollected;
+use crate::deliver::publish::{Progress, Publisher, Reached, publish};
+use crate::deliver::queued::{Entering, Plan};
+use crate::deliver::reliable;
+use crate::driver::Command;
+use crate::message::Message;
+use crate::message::matches::{MatchCache, Pause};
+use crate::message::queued::Copies;
+use crate::message::sender::Sender;
+
+/// State that a session keeps from one publish to the next. It is apart from the cache, from which each step borrows its resolution.
+#[derive(Debug)]
+pub(super) struct Publishes {
+    pub(super) seqs: [u64; 4],
+    turn: u64,
+    /// Time since which a publish waits for room.
+    pub(super) waiting: Option<Time>,
+    pub(super) accepted: Accepted,
+    /// Tenants for which this session is announced as a publisher.
+    pub(super) announced: HashSet<TenantKey>,
+    /// Tenant of the last announced publish.
+    pub(super) announced_last: Option<TenantKey>,
+    /// Made for the first publish without a number that misses a broker.
+    pub(super) pending_notices: Option<Box<PendingNotices>>,
+    /// Made for the first request under a grant.
+    caller: Option<Box<Caller>>,
+}
+
+/// One attempt to publish a permitted message.
+#[derive(Clone, Copy)]
+struct Attempt<'a, 'm> {
+    identity: &'a Identity,
+    sender: &'a Arc<Sender>,
+    outgoing: &'a Outgoing<'m>,
+    resolution: &'a Resolution,
+    /// True for a request that gets an answer under a grant.
+    is_call: bool,
+    now: Time,
+}
+
+impl Client {
+    /// Asks policy for a publish and, if it is permitted, collects its copies in `effects`. If `announces` is true, the
+    /// session's first publish in a tenant waits until this broker knows the interest of other brokers in that tenant.
+    ///
+    /// # Errors
+    /// [`Unpublished`]. A publish waits for room for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so are the next
+    /// ones until there is room. If a part of the message was already sent, the rest waits without this limit.
+    pub(crate) fn publish<'m>(
+        &mut self,
+        identity: &Identity,
+        outgoing: &Outgoing<'m>,
+        announces: bool,
+        now: Time,
+        effects: &mut Effects,
+    ) -> Result<Published, Unpublished<'m>> {
+        effects.batch.work.add(WORK_PUBLISH);
+        let (shared, principal, session) = (&identity.shared, &*identity.principal, &self.session);
+        let class = outgoing.class.unwrap_or(self.default_class);
+
+        // A publish that has begun continues with the same subscribers, even if the table or the policy has changed.
+        let begun = self.begun.take();
+        let held = if begun.is_some() { self.cache.entries.last() } else { None };
+        let resolution = match held {
+            Some(resolution) => resolution,
+            None => resolve(&mut self.cache, identity, class, outgoing.name, now, effects)?,
+        };
+        let is_call = resolution.takes_calls && !outgoing.reply.is_empty();
+        let attempt = Attempt { identity, sender: &self.sender, outgoing, resolution, is_call, now };
+        let entering = Entering { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
+        let mut progress = match begun {
+            Some(progress) => progress,
+            None => {
+                if announces {
+                    self.publishes.announce(attempt, effects)?;
+                }
+                self.publishes.begin(attempt, &entering, &self.quota.tenant)?
+            }
+        };
+
+        let mut message = outgoing.message(resolution, &self.sender, shared.incarnation(), progress.seq);
+        if let Some(caller) = self.publishes.caller.as_ref().filter(|_| is_call) {
+            message.reply = caller.reply();
+        }
+        // A stream that republishes a message passes its stored sender on.
+        let cleaned = glocal_core::sender::without(outgoing.headers).filter(|_| principal.role() != Role::Internal);
+        message.headers = cleaned.as_deref().unwrap_or(outgoing.headers);
+
+        let is_granted = matches!(resolution.rule, Rule::Grant(_));
+        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&entering) };
+        let home = resolution.home.as_ref().filter(|_| !outgoing.done.store);
+        let collected = publish(&publisher, &resolution.found, home, &message, &mut progress, now, &mut effects.batch);
+        let reached = match collected {
+            Ok(reached) => reached,
+            Err(Uncollected::Paused) => {
+                self.begun = Some(progress);
+                return Err(effects.pause());
+            }
+            // Some receivers have the message already, so it can no longer be refused.
+            Err(Uncollected::Full) if progress.is_under_way() => {
+                self.begun = Some(progress);
+                return Err(Unpublished::Wait(None));
+            }
+            Err(Uncollected::Full) => return Err(self.publishes.withdraw(attempt)),
+        };
+
+        let is_counted = !outgoing.is_repeat() && principal.role() != Role::Internal && message.is_counted();
+        self.publishes.finish(attempt, &reached, is_counted, effects);
+        let published = published(outgoing, resolution, reached, &progress);
+        reliable::flush_if_large(&mut effects.batch, shared, now);
+        Ok(published)
+    }
+}
+
+impl Publishes {
+    pub(super) fn new(turn: u64, accepted: Accepted) -> Self {
+        Self {
+            seqs: [0; 4],
+            turn,
+            waiting: None,
+            accepted,
+            announced: HashSet::new(),
+            announced_last: None,
+            pending_notices: None,
+            caller: None,
+        }
+    }
+
+    /// Counts a new message, and returns its sequence number in its class.
+    #[inline(always)]
+    pub(super) fn number_next(&mut self, class: Class) -> u64 {
+        self.turn = self.turn.wrapping_add(1);
+        self.seqs.get_mut(class.index()).map_or(0, |seq| {
+            *seq += 1;
+            *seq
+        })
+    }
+
+    /// Tells the control half of the session's first publish in a tenant, which then comes again.
+    #[inline(always)]
+    fn announce(&mut self, attempt: Attempt<'_, '_>, effects: &mut Effects) -> Result<(), Unpublished<'static>> {
+        let tenant = attempt.resolution.tenant.key().own();
+        if self.announced_last != Some(tenant) {
+            self.announced_last = Some(tenant);
+            if self.announced.insert(tenant) {
+                effects.commands.push(Command::PublishFrom { session: attempt.identity.id, tenant });
+                return Err(Unpublished::Later);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a new message, opens its call, and numbers it. `own` is the session's tenant.
+    #[inline(always)]
+    fn begin<'m>(
+        &mut self,
+        attempt: Attempt<'_, 'm>,
+        entering: &Entering<'_>,
+        own: &Arc<Tenant>,
+    ) -> Result<Progress, Unpublished<'m>> {
+        let Attempt { identity, sender, outgoing, resolution, is_call, now } = attempt;
+        check(identity, resolution, outgoing)?;
+        let plan = entering.plan(&outgoing.message(resolution, sender, 0, 0), &resolution.found);
+        if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == Taker::Undecided) {
+            identity.shared.reliable.home.note_wanted(resolution.tenant.key().own());
+            return Err(opening(&mut self.waiting, outgoing.name, now));
+        }
+        if is_call {
+            self.caller.get_or_insert_default().open(identity, own, resolution, outgoing, now)?;
+        }
+        let seq = self.number_next(resolution.class);
+        Ok(Progress::new(seq, self.turn).planning(plan.queued(), outgoing.done))
+    }
+
+    /// Takes back a message that has found no room, and of which no receiver has a copy.
+    #[inline(always)]
+    fn withdraw<'m>(&mut self, attempt: Attempt<'_, 'm>) -> Unpublished<'m> {
+        let Attempt { identity, outgoing, resolution, is_call, now, .. } = attempt;
+        if let Some(caller) = self.caller.as_mut().filter(|_| is_call) {
+            caller.withdraw(identity, resolution, now);
+        }
+        full(&mut self.waiting, outgoing.name, now)
+    }
+
+    /// Counts a message whose copies are all collected, and tells the client of the brokers that it has missed.
+    #[inline(always)]
+    fn finish(&mut self, attempt: Attempt<'_, '_>, reached: &Reached, is_counted: bool, effects: &mut Effects) {
+        let Attempt { identity, outgoing, resolution, now, .. } = attempt;
+        self.waiting = None;
+        if let Some(seq) = self.seqs.get_mut(resolution.class.index()) {
+            *seq += reached.further;
+        }
+        self.accepted.add(&resolution.tenant, resolution.class, outgoing.payload.len(), reached.wanted);
+        if !is_counted {
+            self.accepted.exempt(outgoing.payload);
+        }
+        resolution.note_withheld(now);
+        if let Some(missed) = reached.missed {
+            let pending_notices = self.pending_notices.get_or_insert_default();
+            pending_notices.add(missed, || missed.notice(&identity.shared, &resolution.found.routes, 0));
+            pending_notices.write_due(now, &mut effects.replies);
+        }
+        effects.end_finished();
+    }
+}
+
+impl<'m> Outgoing<'m> {
+    /// Returns the message that goes to subscribers.
+    pub(super) fn message(
+        &self,
+        resolution: &'m Resolution,
+        sender: &'m Arc<Sender>,
+        incarnation: u64,
+        seq: u64,
+    ) -> Message<'m> {
+        Message {
+            reply: self.reply,
+            headers: self.headers,
+            payload: self.payload,
+            ttl_ms: self.ttl_ms,
+            seq,
+            reply_token: (!self.reply.is_empty()).then_some(sender.info.session),
+            ..resolution.pattern(sender, incarnation)
+        }
+    }
+
+    /// Returns true if an earlier attempt has reached some of its receivers.
+    const fn is_repeat(&self) -> bool {
+        self.done.subscribers || self.done.store || self.done.queues
+    }
+}
+
+/// Returns the decision of the policy for a name, with its subscribers. A new decision is logged.
+#[inline(always)]
+fn resolve<'c, 'm>(
+    cache: &'c mut MatchCache<Resolution>,
+    identity: &Identity,
+    class: Class,
+    name: &'m [u8],
+    now: Time,
+    effects: &mut Effects,
+) -> Result<&'c Resolution, Unpublished<'m>> {
+    match cache.resolve(&identity.shared, &identity.principal, class, name, &mut effects.batch.work) {
+        Ok((resolution, is_new)) => {
+            if is_new {
+                identity.log_allowance(Access::Write, name, &resolution.rule, effects);
+            }
+            Ok(resolution)
+        }
+        Err(Unresolved::Denied(reason)) => Err(Unpublished::Denied(name, reason)),
+        Err(Unresolved::Unfound(pause)) => Err(unfound(pause, now, effects)),
+    }
+}
+
+/// Returns the result of a publish whose subscribers are not known yet.
+fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'static> {
+    match pause {
+        Pause::Turn => effects.pause(),
+        // The session is woken when it may continue.
+        Pause::Memory => Unpublished::Wait(Some(now.plus_millis(RELIABLE_WAIT_MS_MAX))),
+    }
+}
+
+/// Returns the result of a publish without room: wait, or a refusal after [`RELIABLE_WAIT_MS_MAX`].
+fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
+    let refused_at = waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
+    if now < refused_at { Unpublished::Wait(None) } else { Unpublished::Denied(name, Deny::Congested) }
+}
+
+/// Returns the result of a publish at a site that has not read the subjects of its streams yet.
+#[cold]
+pub(super) fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
+    match full(waiting, name, now) {
+        Unpublished::Wait(_) => Unpublished::Wait(Some(now.plus_millis(SITE_OPENING_RETRY_MS))),
+        refused => refused,
+    }
+}
+
+fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached, progress: &Progress) -> Published {
+    let copies = copies(resolution, progress);
+    if matches!(resolution.rule, Rule::Grant(_)) {
+        // The sender must not learn how many subscribers another tenant has.
+        return Published {
+            class: resolution.class,
+            targets: 1,
+            no_responders: false,
+            pending: reached.pending,
+            copies,
+        };
+    }
+    Published {
+        class: resolution.class,
+        targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
+        no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
+        pending: reached.pending,
+        copies,
+    }
+}
+
+pub(super) fn copies(resolution: &Resolution, progress: &Progress) -> Copies {
+    let is_guess = resolution.home.is_some_and(|home| home.is_guess);
+    Copies { is_at_home: progress.is_at_home(), is_guess, queued: progress.queued() }
+}
+
+/// Checks the size of a message and its reply subject, which may be empty.
+fn check<'m>(identity: &Identity, resolution: &Resolution, outgoing: &Outgoing<'m>) -> Result<(), Unpublished<'m>> {
+    let Identity { shared, principal, .. } = identity;
+    let reply = outgoing.reply;
+    // Messages of the broker itself pass no parser, and the next broker would close the bridge.
+    if outgoing.payload.len() > shared.max_payload_bytes as usize {
+        return Err(Unpublished::Denied(outgoing.name, Deny::PayloadTooLarge));
+    }
+    // The reply subject of a call is a name of the session's own tenant, and is checked when the call is opened.
+    if reply.is_empty() || resolution.takes_calls {
+        return Ok(());
+    }
+    let checked = shared.policy().check_reply(principal, &resolution.tenant, &resolution.rule, resolution.class, reply);
+    checked.map_err(|reason| Unpublished::Denied(reply, reason))
+}
