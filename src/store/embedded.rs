@@ -8,7 +8,7 @@
 //! the memtable with the tables of `streams.redb`. A [checkpoint] moves it into the tables, while a new one takes the [commits](commit).
 //! Large values are in [segments](crate::segment), whose dead space a [compaction] gives back.
 //!
-//! The main locks of [`Embedded`] are taken in this order: the database, the other files, the view.
+//! The main locks of [`Embedded`] are [ranked], which fixes their order.
 //!
 //! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
 
@@ -17,6 +17,7 @@ mod checkpoint;
 mod commit;
 mod compaction;
 mod opening;
+mod ranked;
 pub(crate) mod snapshot;
 mod stamp_check;
 mod tables;
@@ -37,6 +38,7 @@ use redb::Database;
 
 use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
+use self::ranked::Ranked;
 pub(crate) use self::values::UnlinkedValues;
 use crate::DiskUse;
 use crate::StoreError;
@@ -145,17 +147,17 @@ pub(crate) struct Embedded {
     /// Memory for pages of the database, in bytes.
     cache_bytes: usize,
     /// `None` until the first commit creates the files. A checkpoint holds this lock from its start to its end.
-    database: Mutex<Option<Database>>,
+    database: Ranked<Option<Database>, { ranked::DATABASE }>,
     /// A commit holds this lock while it writes to a segment.
     separating: Mutex<()>,
     /// A commit holds this lock until its record is synced. Readers never take it.
-    files: Mutex<Option<Files>>,
+    files: Ranked<Option<Files>, { ranked::FILES }>,
     /// State after the last commit, shared by all readers. A new read transaction would wait for a commit that enlarges the file.
-    view: Mutex<View>,
+    view: Ranked<View, { ranked::VIEW }>,
     /// Reason why the store must be opened before its next use.
-    failure: Mutex<Option<StoreError>>,
+    failure: Ranked<Option<StoreError>, { ranked::FAILURE }>,
     pub(crate) copies: Arc<PageCopies>,
-    quarantine: Mutex<Quarantine>,
+    quarantine: Ranked<Quarantine, { ranked::QUARANTINE }>,
     compactor: Mutex<Compactor>,
     /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
     incomplete: Mutex<Vec<(u64, u64)>>,
@@ -178,12 +180,12 @@ impl Embedded {
             disk,
             limits: Limits::DEFAULT,
             cache_bytes: STORE_CACHE_BYTES,
-            database: Mutex::default(),
+            database: Ranked::default(),
             separating: Mutex::default(),
-            files: Mutex::default(),
-            view: Mutex::default(),
-            failure: Mutex::new(Some(StoreError::NotOpen)),
-            quarantine: Mutex::default(),
+            files: Ranked::default(),
+            view: Ranked::default(),
+            failure: Ranked::new(Some(StoreError::NotOpen)),
+            quarantine: Ranked::default(),
             compactor: Mutex::default(),
             incomplete: Mutex::default(),
             unknown: Mutex::default(),
