@@ -1,6 +1,6 @@
 //! Reads and writes the JSON of an export. Parsed JSON can take eighty times its size, so its memory is estimated first.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::time::SystemTime;
 
 use glocal_core::limits::{EXPORT_JSON_BYTES_MAX, EXPORT_JSON_MEMORY_BYTES_MAX};
@@ -61,8 +61,8 @@ pub(crate) fn read<T: DeserializeOwned>(folder: &Folder, name: &str) -> Result<O
     if opened.bytes > EXPORT_JSON_BYTES_MAX {
         return Err(ArchiveError::damaged(&opened.path, format!("it is larger than {EXPORT_JSON_BYTES_MAX} bytes")));
     }
-    let mut bytes = Vec::new();
-    opened.file.take(EXPORT_JSON_BYTES_MAX).read_to_end(&mut bytes).map_err(ArchiveError::reading(&opened.path))?;
+    let bytes = glocal_files::read_start(&mut &opened.file, EXPORT_JSON_BYTES_MAX);
+    let bytes = bytes.map_err(ArchiveError::reading(&opened.path))?;
     let text = decode(&bytes).map_err(|error| ArchiveError::damaged(&opened.path, error))?.text;
     drop(bytes);
     parse(text.as_bytes(), EXPORT_JSON_MEMORY_BYTES_MAX)

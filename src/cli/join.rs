@@ -1,6 +1,5 @@
 //! `glocal join`: uses a token to enrol this machine in a fabric, as a broker or as a client.
 
-use std::io::Read as _;
 use std::process::ExitCode;
 
 use glocal_client::dial::Proxy;
@@ -121,8 +120,7 @@ fn warn(warnings: &[String]) {
 fn read_token(argument: &str) -> anyhow::Result<Token> {
     let mut text = argument.to_owned();
     if argument == "-" {
-        let mut bytes = Vec::new();
-        std::io::stdin().take(TOKEN_INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+        let bytes = glocal_files::read_start(&mut std::io::stdin(), TOKEN_INPUT_BYTES_MAX)?;
         // A token is ASCII, so the encoding of the text around it need not be known.
         let decoded = glocal_core::text::decode(&bytes);
         text = decoded.map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), |decoded| decoded.text);

@@ -1,7 +1,6 @@
 //! `glocal seal` and `glocal open`: encrypt a payload for its recipients and sign it (*seal* it), and decrypt it again. They work
 //! on files, and neither connects to a broker.
 
-use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -96,12 +95,11 @@ pub(crate) fn open(args: &OpenArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn read_input(bytes_max: usize) -> anyhow::Result<Vec<u8>> {
-    let stdin = std::io::stdin();
+    let mut stdin = std::io::stdin();
     if std::io::IsTerminal::is_terminal(&stdin) {
         note("reading standard input; Ctrl-D ends it");
     }
-    let mut bytes = Vec::new();
-    stdin.take(bytes_max as u64 + 1).read_to_end(&mut bytes).context("cannot read standard input")?;
+    let bytes = glocal_files::read_start(&mut stdin, bytes_max as u64 + 1).context("cannot read standard input")?;
     anyhow::ensure!(bytes.len() <= bytes_max, "standard input is larger than {} MiB; split it", bytes_max >> 20);
     Ok(bytes)
 }

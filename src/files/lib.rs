@@ -9,7 +9,7 @@
 mod directory;
 mod draft;
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -30,11 +30,20 @@ pub const PUBLIC_DIRECTORY: u32 = 0o755;
 /// # Errors
 /// The error of the file system, or [`io::ErrorKind::FileTooLarge`].
 pub fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    let bytes = read_start(&mut std::fs::File::open(path)?, bytes_max as u64 + 1)?;
     if bytes.len() > bytes_max {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("larger than {bytes_max} bytes")));
     }
+    Ok(bytes)
+}
+
+/// Reads an open file or a pipe up to its end, or up to the limit. The rest stays unread.
+///
+/// # Errors
+/// The error of the input.
+pub fn read_start(input: &mut dyn Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take(bytes_max).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

@@ -1,6 +1,7 @@
 //! The age of this broker's last complete backup. `glocal backup` leaves its time in `state_dir`.
 
-use std::io::{ErrorKind, Read as _};
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use glocal_core::limits::{BACKUP_AHEAD_SECONDS_MAX, LAST_BACKUP_BYTES_MAX};
@@ -30,12 +31,12 @@ impl LastBackup {
             let problem = format!("the age of the last backup is not known: {}: {cause}", path.display());
             Self { problem: Some(problem), ..Self::default() }
         };
-        let mut text = String::new();
-        match std::fs::File::open(&path).and_then(|file| file.take(LAST_BACKUP_BYTES_MAX).read_to_string(&mut text)) {
-            Ok(_) => {}
+        let bytes = File::open(&path).and_then(|mut file| glocal_files::read_start(&mut file, LAST_BACKUP_BYTES_MAX));
+        let text = match bytes.and_then(|bytes| std::io::read_to_string(bytes.as_slice())) {
+            Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Self::default(),
             Err(error) => return unknown(error.to_string()),
-        }
+        };
         match text.trim().parse::<i64>() {
             Ok(at) if at.saturating_sub(now.0) > BACKUP_AHEAD_SECONDS_MAX => {
                 unknown("its time is in the future; check the clock, and make a backup".to_owned())

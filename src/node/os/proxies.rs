@@ -4,7 +4,6 @@
 //! A proxy talks to strangers, so its record is not trusted. It holds the lock of a second file while it runs.
 
 use std::fs::{File, TryLockError};
-use std::io::Read as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -98,9 +97,8 @@ fn is_name(name: &str) -> bool {
 }
 
 fn read(file: &Path) -> Option<Record> {
-    let mut text = String::new();
-    open(file)?.take(PROXY_RECORD_BYTES_MAX).read_to_string(&mut text).ok()?;
-    serde_json::from_str(&text).ok()
+    let bytes = glocal_files::read_start(&mut open(file)?, PROXY_RECORD_BYTES_MAX).ok()?;
+    serde_json::from_str(str::from_utf8(&bytes).ok()?).ok()
 }
 
 /// Opens a file without following a link, and without waiting for a pipe.

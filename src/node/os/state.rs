@@ -2,7 +2,7 @@
 //! before it is used. The version of a bundle is reserved before the bundle is signed.
 
 use std::fs::{File, TryLockError};
-use std::io::{Error, ErrorKind, Read};
+use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -102,12 +102,11 @@ pub fn store_incarnation(dir: &Path, incarnation: u64) -> Result<(), StateError>
 
 /// Reads a file with numbers. Returns `None` if it does not exist. `wrong` describes contents that `parse` refuses.
 fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, StateError> {
-    let mut bytes = Vec::new();
     let read = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        opened => opened.and_then(|file| file.take(NUMBERS_BYTES).read_to_end(&mut bytes)),
+        opened => opened.and_then(|mut file| glocal_files::read_start(&mut file, NUMBERS_BYTES)),
     };
-    let text = String::from_utf8_lossy(&bytes);
+    let text = String::from_utf8_lossy(read.as_deref().unwrap_or_default()).into_owned();
     let numbers = match format::after_version_line(&text, format::FIRST) {
         Ok(numbers) => numbers,
         Err(newer) => return Err(StateError { path, what: format!("{newer}; {UPGRADE_HINT}"), source: None }),
