@@ -5,7 +5,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{
-    AgentRule, Bundle, CONFINED_SITES, Grant, Head, KNOWN_EXTENSIONS, Member, Revocation, Section,
+    AgentRule, Bundle, CONFINED_SITES, Grant, Head, IssuerEntry, KNOWN_EXTENSIONS, Member, Revocation, Section,
+    StreamTerms,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::TenantId;
@@ -101,30 +102,49 @@ fn tenants(
 
 /// Appends the differences between two versions of a tenant's section.
 pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
-    let tenant = format!("tenant {}", after.tenant);
-    changed(lines, &format!("{tenant}: weight"), &before.weight, &after.weight);
-    changed(lines, &format!("{tenant}: sessions per node"), &before.sessions_max, &after.sessions_max);
-    changed(lines, &format!("{tenant}: limits"), &before.limits, &after.limits);
-    changed(lines, &format!("{tenant}: terms on edges"), &before.terms, &after.terms);
-    let memory =
-        |section: &Section| section.memory_bytes.map_or("not set".to_owned(), |bytes| format!("{bytes} bytes"));
-    changed(lines, &format!("{tenant}: memory"), &memory(before), &memory(after));
-    let streams = |section: &Section| section.streams.as_ref().map_or("none".to_owned(), ToString::to_string);
-    changed(lines, &format!("{tenant}: streams"), &streams(before), &streams(after));
-    changed(lines, &format!("{tenant}: owner-only replies"), &before.owner_only_replies, &after.owner_only_replies);
-    set(lines, &format!("{tenant}: administrator"), &before.administrators.agents, &after.administrators.agents);
-    set(lines, &format!("{tenant}: edge"), &before.edges, &after.edges);
-    let issuers = |section: &Section| -> BTreeMap<String, String> {
-        section.issuers.iter().map(|i| (short(&i.key), format!("in {}", join(i.regions.iter())))).collect()
+    // The nonce is secret. `extensions` compares the sites, too.
+    let Section {
+        tenant,
+        nonce: _,
+        issuers,
+        edges,
+        grants,
+        weight,
+        sessions_max,
+        limits,
+        terms,
+        memory_bytes,
+        revocations: revoked,
+        rules,
+        owner_only_replies,
+        administrators,
+        streams,
+        sites: _,
+        extensions: _,
+    } = after;
+    let tenant = format!("tenant {tenant}");
+    changed(lines, &format!("{tenant}: weight"), &before.weight, weight);
+    changed(lines, &format!("{tenant}: sessions per node"), &before.sessions_max, sessions_max);
+    changed(lines, &format!("{tenant}: limits"), &before.limits, limits);
+    changed(lines, &format!("{tenant}: terms on edges"), &before.terms, terms);
+    let memory = |bytes: Option<u64>| bytes.map_or("not set".to_owned(), |bytes| format!("{bytes} bytes"));
+    changed(lines, &format!("{tenant}: memory"), &memory(before.memory_bytes), &memory(*memory_bytes));
+    let home = |terms: Option<&StreamTerms>| terms.map_or("none".to_owned(), ToString::to_string);
+    changed(lines, &format!("{tenant}: streams"), &home(before.streams.as_ref()), &home(streams.as_ref()));
+    changed(lines, &format!("{tenant}: owner-only replies"), &before.owner_only_replies, owner_only_replies);
+    set(lines, &format!("{tenant}: administrator"), &before.administrators.agents, &administrators.agents);
+    set(lines, &format!("{tenant}: edge"), &before.edges, edges);
+    let by_key = |issuers: &[IssuerEntry]| -> BTreeMap<String, String> {
+        issuers.iter().map(|i| (short(&i.key), format!("in {}", join(i.regions.iter())))).collect()
     };
-    map(lines, &format!("{tenant}: issuer"), &issuers(before), &issuers(after));
+    map(lines, &format!("{tenant}: issuer"), &by_key(&before.issuers), &by_key(issuers));
     extensions(lines, &tenant, before, after);
-    let grants = |section: &Section| -> BTreeMap<String, String> {
-        section.grants.iter().map(|grant| (grant.name.to_string(), grant.to_string())).collect()
+    let by_name = |grants: &[Grant]| -> BTreeMap<String, String> {
+        grants.iter().map(|grant| (grant.name.to_string(), grant.to_string())).collect()
     };
-    map(lines, &format!("{tenant}: grant"), &grants(before), &grants(after));
-    let unlisted = |section: &Section| if AgentRule::are_closed(&section.rules) { "deny" } else { "allow" };
-    changed(lines, &format!("{tenant}: unlisted"), &unlisted(before), &unlisted(after));
+    map(lines, &format!("{tenant}: grant"), &by_name(&before.grants), &by_name(grants));
+    let unlisted = |rules: &[AgentRule]| if AgentRule::are_closed(rules) { "deny" } else { "allow" };
+    changed(lines, &format!("{tenant}: unlisted"), &unlisted(&before.rules), &unlisted(rules));
     let confined = |section: &Section| match (
         section.extension(CONFINED_SITES),
         section.rules.iter().any(AgentRule::is_confining),
@@ -133,19 +153,19 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
         (Some(_), is_in_file) => format!("true by the plan{}", if is_in_file { " and the tenant's file" } else { "" }),
     };
     changed(lines, &format!("{tenant}: confine_sites"), &confined(before), &confined(after));
-    set(lines, &format!("{tenant}: rule"), &listed_rules(before), &listed_rules(after));
-    let came = after.revocations.iter().filter(|r| !before.revocations.contains(r)).count();
-    let went = before.revocations.iter().filter(|r| !after.revocations.contains(r)).count();
+    set(lines, &format!("{tenant}: rule"), &listed_rules(&before.rules), &listed_rules(rules));
+    let came = revoked.iter().filter(|r| !before.revocations.contains(r)).count();
+    let went = before.revocations.iter().filter(|r| !revoked.contains(r)).count();
     if came + went > 0 {
         lines.push(format!("~ {tenant}: revocations: {came} came, {went} went"));
-        revocations(lines, &format!("{tenant}: revocation"), &before.revocations, &after.revocations);
+        revocations(lines, &format!("{tenant}: revocation"), &before.revocations, revoked);
     }
 }
 
 /// Returns the rules besides those for which `unlisted = "deny"` and `confine_sites` stand.
-fn listed_rules(section: &Section) -> Vec<&AgentRule> {
-    let is_closed = AgentRule::are_closed(&section.rules);
-    section.rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())).collect()
+fn listed_rules(rules: &[AgentRule]) -> Vec<&AgentRule> {
+    let is_closed = AgentRule::are_closed(rules);
+    rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())).collect()
 }
 
 fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {

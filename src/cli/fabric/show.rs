@@ -85,39 +85,58 @@ fn print_bundle(out: &mut Out, bundle: &Bundle, signature: &str, state: &str) ->
 }
 
 fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
+    let Section {
+        tenant,
+        nonce: _,
+        issuers,
+        edges,
+        grants,
+        weight,
+        sessions_max,
+        limits,
+        terms,
+        memory_bytes,
+        revocations,
+        rules,
+        owner_only_replies,
+        administrators,
+        streams,
+        sites,
+        extensions,
+    } = section;
     let superuser = if is_superuser { ", superuser" } else { "" };
-    let replies = if section.owner_only_replies { ", owner-only replies" } else { "" };
-    let sessions = match section.sessions_max {
+    let replies = if *owner_only_replies { ", owner-only replies" } else { "" };
+    let sessions = match sessions_max {
         0 => String::new(),
         most => format!(", at most {most} sessions per broker"),
     };
-    let edges = join(section.edges.iter());
+    let edges = join(edges.iter());
     let mut lines = vec![
-        format!("  {}  weight {}{superuser}{replies}{sessions}", section.tenant, section.weight),
+        format!("  {tenant}  weight {weight}{superuser}{replies}{sessions}"),
         format!("    edges   {}", if edges.is_empty() { "none" } else { &edges }),
     ];
-    if section.limits != RateLimits::NONE {
-        lines.push(format!("    limits  {} per broker", section.limits));
+    if *limits != RateLimits::NONE {
+        lines.push(format!("    limits  {limits} per broker"));
     }
-    if section.terms != EdgeTerms::DEFAULT {
-        lines.push(format!("    terms   {} on every edge", section.terms));
+    if *terms != EdgeTerms::DEFAULT {
+        lines.push(format!("    terms   {terms} on every edge"));
     }
-    if let Some(bytes) = section.memory_bytes {
+    if let Some(bytes) = memory_bytes {
         lines.push(format!("    memory  at most {bytes} bytes per broker"));
     }
-    lines.extend(section.streams.iter().map(|terms| format!("    streams {terms}")));
-    lines.extend(section.sites().iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
+    lines.extend(streams.iter().map(|terms| format!("    streams {terms}")));
+    lines.extend(sites.iter().map(|site| format!("    site    {} {}", site.name, site.terms)));
     if section.confines_sites() {
         lines.push("    sites   confined".to_owned());
     }
-    if !section.sites().is_empty() && !section.compresses() {
+    if !sites.is_empty() && !section.compresses() {
         lines.push("    copies  not compressed".to_owned());
     }
     lines.extend(section.mqtt().map(|terms| format!("    MQTT    sessions {terms}")));
     if section.mqtt().is_none() && section.retained() != RetainedTerms::default() {
         lines.push(format!("    MQTT    retained messages have {}", section.retained()));
     }
-    for issuer in &section.issuers {
+    for issuer in issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }
     for ca in own_ca::certificates(section) {
@@ -133,16 +152,16 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     if section.metered_edges().next().is_some() {
         lines.push(format!("    metered {}", join(section.metered_edges())));
     }
-    for extension in section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind)) {
+    for extension in extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind)) {
         lines.push(format!("    unknown extension {} of {} bytes", extension.kind, extension.bytes.len()));
     }
-    if !section.administrators.agents.is_empty() {
-        lines.push(format!("    changed by {}", join(section.administrators.agents.iter())));
+    if !administrators.agents.is_empty() {
+        lines.push(format!("    changed by {}", join(administrators.agents.iter())));
     }
-    lines.extend(section.grants.iter().map(|grant| format!("    grant   {}: {grant}", grant.name)));
-    lines.extend(section.rules.iter().filter(|rule| !rule.is_confining()).map(|rule| format!("    rule    {rule}")));
-    if !section.revocations.is_empty() {
-        lines.push(format!("    revoked {} entries", section.revocations.len()));
+    lines.extend(grants.iter().map(|grant| format!("    grant   {}: {grant}", grant.name)));
+    lines.extend(rules.iter().filter(|rule| !rule.is_confining()).map(|rule| format!("    rule    {rule}")));
+    if !revocations.is_empty() {
+        lines.push(format!("    revoked {} entries", revocations.len()));
     }
     lines
 }
@@ -219,15 +238,32 @@ fn site_document(site: &Site) -> Value {
 }
 
 fn section_document(section: &Section) -> Value {
+    let Section {
+        tenant,
+        nonce: _,
+        issuers,
+        edges,
+        grants,
+        weight,
+        sessions_max,
+        limits,
+        terms,
+        memory_bytes,
+        revocations,
+        rules,
+        owner_only_replies,
+        administrators,
+        streams,
+        sites,
+        extensions,
+    } = section;
     let issuers: Vec<Value> =
-        section.issuers.iter().map(|i| json!({"key": i.key.to_string(), "regions": texts(&i.regions)})).collect();
-    let extensions: Vec<Value> =
-        section.extensions.iter().map(|e| json!({"type": e.kind, "critical": e.critical})).collect();
-    let limits = &section.limits;
+        issuers.iter().map(|i| json!({"key": i.key.to_string(), "regions": texts(&i.regions)})).collect();
+    let extensions: Vec<Value> = extensions.iter().map(|e| json!({"type": e.kind, "critical": e.critical})).collect();
     json!({
-        "tenant": section.tenant.as_str(),
-        "weight": section.weight,
-        "edges": texts(&section.edges),
+        "tenant": tenant.as_str(),
+        "weight": weight,
+        "edges": texts(edges),
         "issuers": issuers,
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
@@ -249,11 +285,11 @@ fn section_document(section: &Section) -> Value {
                 json!({"node": member.node.to_string(), "has_key": member.copy.is_some()})
             }).collect::<Vec<_>>(),
         })),
-        "grants": grants_document(&section.grants),
-        "rules": rules_document(&section.rules),
-        "administrators": texts(&section.administrators.agents),
-        "owner_only_replies": section.owner_only_replies,
-        "sessions_max": section.sessions_max,
+        "grants": grants_document(grants),
+        "rules": rules_document(rules),
+        "administrators": texts(&administrators.agents),
+        "owner_only_replies": owner_only_replies,
+        "sessions_max": sessions_max,
         "limits": {
             "messages_per_s": limits.messages_per_s,
             "bytes_per_s": limits.bytes_per_s,
@@ -263,16 +299,16 @@ fn section_document(section: &Section) -> Value {
             "session_messages_per_s": limits.session_messages_per_s,
             "session_bytes_per_s": limits.session_bytes_per_s,
         },
-        "class_weights": by_class(section.terms.class_weights),
-        "memory_bytes": section.memory_bytes,
-        "streams": section.streams.as_ref().map(|terms| json!({
+        "class_weights": by_class(terms.class_weights),
+        "memory_bytes": memory_bytes,
+        "streams": streams.as_ref().map(|terms| json!({
             "home": terms.home.to_string(), "cell": cell(&terms.home), "generation": terms.generation, "stream_bytes": terms.stream_bytes,
             "streams_max": terms.streams_max, "consumers_max": terms.consumers_max,
         })),
-        "sites": section.sites().iter().map(site_document).collect::<Vec<_>>(),
-        "edge_bytes_per_s": section.terms.bytes_per_s,
-        "edge_class_bytes_per_s": by_class(section.terms.class_bytes_per_s),
-        "revocations": section.revocations.len(),
+        "sites": sites.iter().map(site_document).collect::<Vec<_>>(),
+        "edge_bytes_per_s": terms.bytes_per_s,
+        "edge_class_bytes_per_s": by_class(terms.class_bytes_per_s),
+        "revocations": revocations.len(),
     })
 }
 

@@ -16,32 +16,52 @@ type Settings = BTreeMap<&'static str, Value>;
 /// Returns the keys of a tenant's own table, except those with their default. With `inherits_limits`, the plan has limits of MQTT for
 /// all tenants.
 pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Settings {
+    // The tenant's table has no keys for the ignored fields. Extensions are read through their methods.
+    let Section {
+        tenant,
+        nonce: _,
+        issuers,
+        edges: _,
+        grants: _,
+        weight,
+        sessions_max,
+        limits,
+        terms,
+        memory_bytes,
+        revocations: _,
+        rules: _,
+        owner_only_replies,
+        administrators,
+        streams,
+        sites: _,
+        extensions: _,
+    } = section;
     let mut settings = Settings::new();
-    if !section.tenant.is_shared() {
+    if !tenant.is_shared() {
         settings.insert("regions", texts(regions_of(section)).into());
     }
     if let Some(file) = own_ca_file(section) {
-        let has_region_cas = section.issuers.len() > own_keys(section);
+        let has_region_cas = issuers.len() > own_keys(section);
         settings.insert("ca", texts(has_region_cas.then_some("regions").into_iter().chain([&*file.path])).into());
     }
-    if !section.administrators.agents.is_empty() {
-        settings.insert("administrators", texts(&section.administrators.agents).into());
+    if !administrators.agents.is_empty() {
+        settings.insert("administrators", texts(&administrators.agents).into());
     }
-    if section.owner_only_replies && section.administrators.revision == 0 {
+    if *owner_only_replies && administrators.revision == 0 {
         settings.insert("owner_only_replies", true.into());
     }
     if let Some(sealing) = section.sealing() {
         settings.insert("sealed_at", texts(sealing.members.iter().map(|member| &member.node)).into());
     }
-    add_number(&mut settings, "weight", section.weight, 1);
-    add_number(&mut settings, "sessions_max", section.sessions_max, 0);
-    add_number(&mut settings, "memory_bytes", section.memory_bytes.unwrap_or(0), 0);
-    add_limits(&mut settings, &section.limits);
-    add_terms(&mut settings, &section.terms);
+    add_number(&mut settings, "weight", *weight, 1);
+    add_number(&mut settings, "sessions_max", *sessions_max, 0);
+    add_number(&mut settings, "memory_bytes", memory_bytes.unwrap_or(0), 0);
+    add_limits(&mut settings, limits);
+    add_terms(&mut settings, terms);
 
-    let home = section.streams.as_ref().and_then(|terms| home_value(&terms.home).into_value().ok());
+    let home = streams.as_ref().and_then(|terms| home_value(&terms.home).into_value().ok());
     settings.insert("home", home.unwrap_or_else(|| "off".into()));
-    if let Some(terms) = &section.streams {
+    if let Some(terms) = streams {
         add_quotas(&mut settings, terms);
         settings.insert("mqtt", mqtt_table(section, inherits_limits).into());
         if section.extension(glocal_core::access::bundle::CONFINED_SITES).is_some() {
