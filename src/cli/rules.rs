@@ -13,7 +13,7 @@ pub(crate) const SCHEDULES_STAY: &str = "schedules of revoked clients stay, and 
 pub(crate) fn grants_document(grants: &[Grant]) -> Vec<Value> {
     let grant = |g: &Grant| {
         json!({
-            "name": g.name.as_str(), "to": g.tenant.as_str(), "access": g.access(), "filter": g.filter.as_str(),
+            "name": g.name.as_str(), "to": g.tenant.as_str(), "access": g.access.as_str(), "filter": g.filter.as_str(),
             "expires": g.expires.map(date),
         })
     };

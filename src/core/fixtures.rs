@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{EdgeEntry, Grant, Head, NodeEntry, Section};
+use glocal_core::access::bundle::{EdgeEntry, Grant, GrantAccess, Head, NodeEntry, Section};
 use glocal_core::access::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
 use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
 use glocal_core::time::UnixTime;
@@ -39,9 +39,9 @@ pub(crate) fn section(id: &str, edges: &[&str]) -> Section {
 
 /// Returns a grant to a tenant without an end. `access` is `read`, `write`, `any` or `request`.
 pub(crate) fn grant(name: &str, to: &str, access: &str, names: &str) -> Grant {
-    let [read, write] = ["read", "write"].map(|word| access == word || access == "any");
-    let request = access == "request";
-    Grant { name: label(name), tenant: tenant(to), read, write, request, filter: filter(names), expires: None }
+    let all = [GrantAccess::Read, GrantAccess::Write, GrantAccess::Any, GrantAccess::Request];
+    let access = all.into_iter().find(|known| known.as_str() == access).unwrap_or(GrantAccess::Nothing);
+    Grant { name: label(name), tenant: tenant(to), access, filter: filter(names), expires: None }
 }
 
 /// Returns a head with these brokers, and with edges between them: name and the indexes of both ends.

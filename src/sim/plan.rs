@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Grant, Head, Section};
+use glocal_core::access::bundle::{Grant, GrantAccess, Head, Section};
 use glocal_core::limits::EDGE_LANE_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
 use glocal_core::queue::sched::{ClassConfig, HdwrrConfig};
@@ -200,10 +200,9 @@ impl Plan {
 fn grants(tenant: &TenantId) -> Option<[Grant; 2]> {
     let name = Label::parse("intake").ok()?;
     let filter = RawFilter::parse(b"c.>").ok()?;
-    let intake =
-        Grant { name, tenant: tenant.clone(), read: false, write: true, request: false, filter, expires: None };
+    let intake = Grant { name, tenant: tenant.clone(), access: GrantAccess::Write, filter, expires: None };
     let name = Label::parse("service").ok()?;
     let filter = RawFilter::parse(b"b.>").ok()?;
-    let service = Grant { name, write: false, request: true, filter, ..intake.clone() };
+    let service = Grant { name, access: GrantAccess::Request, filter, ..intake.clone() };
     Some([intake, service])
 }

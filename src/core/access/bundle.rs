@@ -214,6 +214,9 @@ pub struct EdgeEntry {
 }
 
 /// Contents of one tenant's section.
+///
+/// The functions that compare it, show it and turn it back into a plan destructure it without `..`. So the compiler names each of them
+/// when a field is added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Section {
     /// The tenant.
@@ -300,16 +303,27 @@ pub struct Grant {
     pub name: Label,
     /// The tenant that receives the right.
     pub tenant: TenantId,
-    /// True if the grant is for subscribing.
-    pub read: bool,
-    /// True if the grant is for publishing.
-    pub write: bool,
-    /// True if the grant is for publishing with one answer to each request. `read` and `write` are then false.
-    pub request: bool,
+    /// The right.
+    pub access: GrantAccess,
     /// Raw filter of the grant, in any class.
     pub filter: crate::name::RawFilter,
     /// End of the grant; `None` if it has none.
     pub expires: Option<UnixTime>,
+}
+
+/// Right that a [`Grant`] gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GrantAccess {
+    /// No right. No plan can state this, but the encoding can.
+    Nothing,
+    /// Subscribing.
+    Read,
+    /// Publishing.
+    Write,
+    /// Subscribing and publishing.
+    Any,
+    /// Publishing, with one answer to each request.
+    Request,
 }
 
 /// A revocation.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::access::bundle::GrantAccess;
 use glocal_core::call::{AnswerName, is_answer};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::guard::{Guard, off};
@@ -25,7 +26,7 @@ use crate::shared::calls::Call;
 /// Returns true if messages to `name` use the tenant's lanes for granted messages. Only answers do, and only if the tenant grants requests.
 /// Otherwise it could use such names to get the extra bandwidth of these lanes.
 pub(crate) fn is_granted(tenant: &Tenant, name: &str) -> bool {
-    is_answer(name) && tenant.section().grants.iter().any(|grant| grant.request)
+    is_answer(name) && tenant.section().grants.iter().any(|grant| grant.access == GrantAccess::Request)
 }
 
 /// Returns the other broker that waits for an answer. A broker that the tenant has never reached is treated as one that does not exist.

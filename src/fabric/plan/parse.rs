@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, Home};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, GrantAccess, Home};
 use glocal_core::limits::{
     AGENT_RULES_MAX, CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT,
     MEMORY_BYTES_MAX, NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, REVOCATIONS_MAX,
@@ -345,22 +345,17 @@ pub(super) fn read_grant(
     source: PlanOrigin,
 ) -> Option<Grant> {
     let name = label(table, "name", true);
-    let accesses = [
-        ("read", (true, false, false)),
-        ("write", (false, true, false)),
-        ("any", (true, true, false)),
-        ("request", (false, false, true)),
-    ];
-    let access = word(table, "access", &accesses);
+    let accesses = [GrantAccess::Read, GrantAccess::Write, GrantAccess::Any, GrantAccess::Request];
+    let access = word(table, "access", &accesses.map(|access| (access.as_str(), access)));
     let filter = read_granted(table, source);
     let expires = table.time("expires");
     if let Some(name) = &name {
         is_new(name, seen, "grant");
     }
-    let (read, write, request) = access?;
+    let access = access?;
     let expires = expires.map(|end| end.value);
     let name = name?;
-    let grant = Grant { name: name.value.clone(), tenant: receiver?, read, write, request, filter: filter?, expires };
+    let grant = Grant { name: name.value.clone(), tenant: receiver?, access, filter: filter?, expires };
     if grant.encoded().is_none() {
         name.report("the filter of this grant is too long for requests");
     }

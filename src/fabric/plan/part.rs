@@ -124,7 +124,7 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     for grant in &part.grants {
         let end = grant.expires.map(date);
         let [name, to, access, filter] =
-            [grant.name.as_str(), grant.tenant.as_str(), grant.access(), grant.filter.as_str()].map(Some);
+            [grant.name.as_str(), grant.tenant.as_str(), grant.access.as_str(), grant.filter.as_str()].map(Some);
         let values = [name, to, access, filter, end.as_deref().map(|end| end.trim_end_matches("T00:00:00Z"))];
         push(&mut text, "grant", ["name", "to", "access", "filter", "expires"], values);
     }

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use glocal_core::access::bundle::GrantAccess;
 use glocal_core::access::bundle::Section;
 use glocal_core::name::Class;
 
@@ -130,7 +131,7 @@ impl World {
         self.calls.have_ended = true;
         let mut sections = self.plan.sections();
         for section in &mut sections {
-            Arc::<Section>::make_mut(section).grants.retain(|grant| !grant.request);
+            Arc::<Section>::make_mut(section).grants.retain(|grant| grant.access != GrantAccess::Request);
         }
         for broker in self.brokers.iter().flatten() {
             ensure!(broker.tenants.renew(sections.clone()).is_ok(), "a broker refuses the bundle");

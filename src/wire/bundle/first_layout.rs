@@ -7,7 +7,9 @@
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::EncodeError;
-use glocal_core::access::bundle::{EdgeTerms, Grant, Head, NodeEntry, Section, SectionDigest, SectionEntry};
+use glocal_core::access::bundle::{
+    EdgeTerms, Grant, GrantAccess, Head, NodeEntry, Section, SectionDigest, SectionEntry,
+};
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -145,6 +147,6 @@ impl From<FirstNode> for NodeEntry {
 
 impl From<FirstGrant> for Grant {
     fn from(FirstGrant { name, tenant, write, filter }: FirstGrant) -> Self {
-        Self { name, tenant, read: !write, write, request: false, filter, expires: None }
+        Self { name, tenant, access: GrantAccess::of(!write, write), filter, expires: None }
     }
 }

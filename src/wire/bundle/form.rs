@@ -5,9 +5,9 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{
-    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Fleet, Grant, Head, Home, IssuerEntry,
-    NodeEntry, Revocation, Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange, TenantIdForm,
-    TenantPart, TenantRequest,
+    Administrators, AgentRule, ClientAddresses, EdgeEntry, EdgeTerms, Extension, Fleet, Grant, GrantAccess, Head, Home,
+    IssuerEntry, NodeEntry, Revocation, Section, SectionEntry, SectionId, StreamTerms, TenantAnswer, TenantChange,
+    TenantIdForm, TenantPart, TenantRequest,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId};
@@ -273,8 +273,8 @@ impl Form for Grant {
         let grant = self.encoded().ok_or(EncodeError::Other("the filter of a grant is too long"))?;
         grant.name.write(to)?;
         grant.tenant.write(to)?;
-        grant.read.write(to)?;
-        grant.write.write(to)?;
+        grant.access.subscribes().write(to)?;
+        grant.access.publishes().write(to)?;
         grant.filter.write(to)?;
         grant.expires.write(to)
     }
@@ -283,9 +283,7 @@ impl Form for Grant {
         let grant = Self {
             name: Form::read(from)?,
             tenant: Form::read(from)?,
-            read: Form::read(from)?,
-            write: Form::read(from)?,
-            request: false,
+            access: GrantAccess::of(Form::read(from)?, Form::read(from)?),
             filter: Form::read(from)?,
             expires: Form::read(from)?,
         };

@@ -1,8 +1,8 @@
 use super::*;
 use crate::fixtures::{filter, label, node, tenant};
 use glocal_core::access::bundle::{
-    AgentRule, Bundle, EdgeEntry, EdgeTerms, Extension, Grant, IssuerEntry, NodeEntry, Revocation, SectionEntry,
-    SectionId, TenantAnswer, TenantChange, TenantPart, TenantRequest,
+    AgentRule, Bundle, EdgeEntry, EdgeTerms, Extension, Grant, GrantAccess, IssuerEntry, NodeEntry, Revocation,
+    SectionEntry, SectionId, TenantAnswer, TenantChange, TenantPart, TenantRequest,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::HostPort;
@@ -22,9 +22,7 @@ fn full_section() -> Section {
         grants: vec![Grant {
             name: label("reports"),
             tenant: tenant("beta"),
-            read: true,
-            write: false,
-            request: false,
+            access: GrantAccess::Read,
             filter: filter("reports.>"),
             expires: Some(UnixTime(1_800_000_000)),
         }],

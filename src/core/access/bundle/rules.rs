@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::{AgentRule, Filled, Fleet, Grant, Section};
+use super::{AgentRule, Filled, Fleet, Grant, GrantAccess, Section};
 use crate::access::identity::{Principal, Role};
 use crate::deny::Deny;
 use crate::home::explain_miss;
@@ -25,6 +25,42 @@ pub enum Extent {
 /// Beginning of the filter in the encoded form of a grant for requests. No client can subscribe to such names.
 const REQUEST_MARK: &str = "$JS.FC.REQUEST.";
 
+impl GrantAccess {
+    /// Returns the access with these two rights, which are all that the encoding has.
+    #[must_use]
+    pub const fn of(subscribes: bool, publishes: bool) -> Self {
+        match (subscribes, publishes) {
+            (false, false) => Self::Nothing,
+            (true, false) => Self::Read,
+            (false, true) => Self::Write,
+            (true, true) => Self::Any,
+        }
+    }
+
+    /// Returns true if the holder may subscribe.
+    #[must_use]
+    pub const fn subscribes(self) -> bool {
+        matches!(self, Self::Read | Self::Any)
+    }
+
+    /// Returns true if the holder may publish.
+    #[must_use]
+    pub const fn publishes(self) -> bool {
+        matches!(self, Self::Write | Self::Any | Self::Request)
+    }
+
+    /// Returns its word in a plan: `read`, `write`, `any` or `request`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Nothing | Self::Read => "read",
+            Self::Write => "write",
+            Self::Any => "any",
+            Self::Request => "request",
+        }
+    }
+}
+
 impl Grant {
     /// Returns the grant as it is encoded: one for requests becomes a grant to read names that nobody can read.
     ///
@@ -32,30 +68,20 @@ impl Grant {
     /// is too long for that.
     #[must_use]
     pub fn encoded(&self) -> Option<Self> {
-        if !self.request {
+        if self.access != GrantAccess::Request {
             return Some(self.clone());
         }
         let filter = RawFilter::parse(format!("{REQUEST_MARK}{}", self.filter).as_bytes()).ok()?;
-        Some(Self { read: true, write: false, request: false, filter, ..self.clone() })
+        Some(Self { access: GrantAccess::Read, filter, ..self.clone() })
     }
 
     /// Reverses [`Self::encoded`].
     #[must_use]
     pub fn decoded(self) -> Self {
-        let marked = self.filter.as_str().strip_prefix(REQUEST_MARK).filter(|_| self.read && !self.write);
+        let marked = self.filter.as_str().strip_prefix(REQUEST_MARK).filter(|_| self.access == GrantAccess::Read);
         match marked.and_then(|filter| RawFilter::parse(filter.as_bytes()).ok()) {
-            Some(filter) => Self { read: false, request: true, filter, ..self },
+            Some(filter) => Self { access: GrantAccess::Request, filter, ..self },
             None => self,
-        }
-    }
-
-    /// Returns the word for its access: `read`, `write`, `any` or `request`.
-    pub const fn access(&self) -> &'static str {
-        match (self.read, self.write) {
-            _ if self.request => "request",
-            (true, true) => "any",
-            (false, true) => "write",
-            (_, false) => "read",
         }
     }
 
@@ -69,7 +95,7 @@ impl Grant {
 impl fmt::Display for Grant {
     /// Writes `read weather.> by tenantB until 2026-05-01T00:00:00Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} by {}", self.access(), self.filter, self.tenant)?;
+        write!(f, "{} {} by {}", self.access.as_str(), self.filter, self.tenant)?;
         self.expires.map_or(Ok(()), |end| write!(f, " until {end}"))
     }
 }
@@ -228,14 +254,15 @@ impl Section {
 
     /// Returns the first grant that gives `caller` this access.
     pub(crate) fn grant(&self, caller: &TenantId, write: bool, fits: impl Fn(&RawFilter) -> bool) -> Option<&Grant> {
-        let covers = |g: &&Grant| if write { g.write || g.request } else { g.read };
+        let covers = |g: &&Grant| if write { g.access.publishes() } else { g.access.subscribes() };
         self.grants.iter().filter(covers).find(|g| g.tenant == *caller && fits(&g.filter))
     }
 
     /// Returns the first grant by which `caller` gets an answer to a request.
     #[must_use]
     pub fn request_grant(&self, caller: &TenantId, name: RawName<'_>) -> Option<&Grant> {
-        self.grants.iter().find(|grant| grant.request && grant.tenant == *caller && grant.filter.matches(name))
+        let mut for_requests = self.grants.iter().filter(|grant| grant.access == GrantAccess::Request);
+        for_requests.find(|grant| grant.tenant == *caller && grant.filter.matches(name))
     }
 
     /// Checks that a filter covers only the principal's own inboxes and, if the tenant requires it, only its own reply subjects.

@@ -153,9 +153,7 @@ fn granting(section: &Section, receivers: &[&str]) -> Section {
     let grant = |to: &&str| Grant {
         name: label(to),
         tenant: tenant(to),
-        read: false,
-        write: false,
-        request: true,
+        access: GrantAccess::Request,
         filter: filter("quote"),
         expires: None,
     };

@@ -3,7 +3,7 @@
 //! The holder of a grant learns its rights, and nothing about the subscribers of the granting tenant. An administrator learns which grants
 //! let other tenants read the subject or send requests to it.
 
-use glocal_core::access::bundle::Grant;
+use glocal_core::access::bundle::{Grant, GrantAccess};
 use glocal_core::limits::{CALL_MS, TRACE_LISTED_MAX};
 use glocal_core::name::RawName;
 use glocal_core::policy::{Permit, Rule, Write};
@@ -56,9 +56,10 @@ impl Tracer<'_> {
         }
         let section = self.tenant.section();
         let valid = section.grants.iter().filter(|grant| !grant.has_expired(self.date));
-        let matching = valid.filter(|grant| (grant.read || grant.request) && grant.filter.matches(name));
-        for Grant { name, tenant, request, .. } in matching.clone().take(TRACE_LISTED_MAX) {
-            step.notes.push(if *request {
+        let receives = |access: GrantAccess| access.subscribes() || access == GrantAccess::Request;
+        let matching = valid.filter(|grant| receives(grant.access) && grant.filter.matches(name));
+        for Grant { name, tenant, access, .. } in matching.clone().take(TRACE_LISTED_MAX) {
+            step.notes.push(if *access == GrantAccess::Request {
                 format!("the grant '{name}' lets {tenant} send requests to this name; each gets the first answer")
             } else {
                 format!(

@@ -1,6 +1,6 @@
 //! A tenant that is removed, and a new one of its name.
 
-use glocal_core::access::bundle::{Grant, TenantChanges, TenantPart};
+use glocal_core::access::bundle::{Grant, GrantAccess, TenantChanges, TenantPart};
 
 use super::administrators::changed;
 use super::*;
@@ -20,16 +20,17 @@ fn apply_with(fabric: &Fabric, more: &str, above: impl Into<Options>, seconds: i
 
 /// Returns the re-signer's file after the administrator has given grants to c1 and tenantB.
 fn granted(fabric: &Fabric, revision: u64) -> PathBuf {
-    let grant = |to: &str, request: bool| Grant {
+    let grant = |to: &str, access: GrantAccess| Grant {
         name: label(&format!("for-{to}")),
         tenant: tenant(to),
-        read: !request,
-        write: false,
-        request,
+        access,
         filter: filter("quote"),
         expires: None,
     };
-    let part = TenantPart { grants: vec![grant("c1", true), grant("tenantB", false)], ..TenantPart::default() };
+    let part = TenantPart {
+        grants: vec![grant("c1", GrantAccess::Request), grant("tenantB", GrantAccess::Read)],
+        ..TenantPart::default()
+    };
     changed(fabric, newest(fabric).head().version + 1, revision, &part)
 }
 
