@@ -1,39 +1,30 @@
 //! `glocal enrol`: gives each device of a list a folder with its key and certificate, and renews these in a later run.
 //!
-//! The whole list and all folders are checked before the first call. New devices use a token that lets each use choose its name, so
-//! the controller's records and limits are those of any token. Its secret never leaves this process. A renewal needs only the folder, or such a
-//! token if the key stays in the device.
+//! The whole list and all folders are checked before the first call. [`glocal_devices`] does the work, with tokens whose secrets never
+//! leave this process.
 
-mod folder;
-mod forms;
-mod list;
 mod report;
-mod requests;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use futures_util::future::join_all;
 use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::limits::NAME_LIST_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::device::KeyKind;
-use glocal_enroll::{Applicant, EnrollError, Renewal, Token, renew, renew_if_needed, with_proxy};
+use glocal_enroll::Token;
+use glocal_devices::{DeviceError, Folder, Form, Forms, assign_requests, enrol_all, prepare, renew_all, unlisted, usable};
 use glocal_fabric::plan::{label_name, tenant_name};
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
 
-use self::folder::Folder;
-pub(crate) use self::folder::update_forms;
-use self::forms::{Form, Forms};
-use self::report::{Outcome, Report};
+use self::report::Report;
 use super::control::{WaitArgs, tenant_id};
 use super::output::complain;
-use super::retry::when_ready;
 use super::runtime::block_on;
 use super::token::{self, Actor, ActorArgs};
 use super::{WithHint as _, clients, revoke, units, usage};
@@ -59,8 +50,6 @@ Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or
 const DEVICES_PER_TOKEN: usize = 500;
 /// Validity of such a token, in seconds.
 const TOKEN_SECONDS: u64 = 3_600;
-/// Number of calls at a time, which hides the round trips of a long link.
-const CALLS: usize = 8;
 
 /// Arguments of `glocal enrol`.
 #[derive(Debug, clap::Args)]
@@ -89,7 +78,7 @@ pub(crate) struct Args {
     key_type: Option<KeyType>,
     /// Also writes the files in this form; repeat for more.
     #[arg(long, value_name = "FORM", value_enum, value_delimiter = ',', ignore_case = true)]
-    form: Vec<Form>,
+    form: Vec<FormName>,
     /// File with the password of PKCS #12 files. By default, each folder gets a random one, in pkcs12.password.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -120,7 +109,27 @@ enum KeyType {
     Rsa4096,
 }
 
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum FormName {
+    /// agent.der, agent.key.der, ca.der and root.der.
+    Der,
+    /// agent.p12 and root.p12, with AES.
+    #[value(alias = "p12")]
+    Pkcs12,
+    /// agent.pfx and root.pfx, with triple DES and SHA-1, for old systems.
+    Pkcs12Legacy,
+}
+
 impl Args {
+    fn forms(&self) -> Result<Forms, DeviceError> {
+        let form = |name: &FormName| match name {
+            FormName::Der => Form::Der,
+            FormName::Pkcs12 => Form::Pkcs12,
+            FormName::Pkcs12Legacy => Form::Pkcs12Legacy,
+        };
+        Forms::new(&Vec::from_iter(self.form.iter().map(form)), self.password_file.as_deref())
+    }
+
     fn key_kind(&self) -> Option<KeyKind> {
         Some(match self.key_type? {
             KeyType::Ec => KeyKind::Ec,
@@ -157,7 +166,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             return Ok(());
         }
         let actor = args.actor.actor()?;
-        folder::prepare(&args.out)?;
+        prepare(&args.out)?;
         warn_of_known(&actor, &tenant, &new)?;
         for batch in [keyless, new.clone()].concat().chunks(DEVICES_PER_TOKEN) {
             let agent = format!("{tenant}/{region}/*");
@@ -179,10 +188,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 /// Reads and checks the list, the folders and the requests.
 fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Result<Vec<Folder>> {
-    let wrong = |error: anyhow::Error| {
-        usage(format!("{error:#}"), "nobody was enrolled; correct this, and run the command again")
+    let wrong = |error: DeviceError| {
+        usage(format!("{:#}", anyhow::Error::new(error)), "nobody was enrolled; correct this, and run the command again")
     };
-    let forms = Forms::new(&args.form, args.password_file.as_deref()).map_err(wrong)?;
+    let forms = args.forms().map_err(wrong)?;
     if args.csr.is_some() && forms.need_key() {
         return Err(usage("PKCS #12 needs the key, which stays in a device with --csr", "use --form der, or no form"));
     }
@@ -191,13 +200,21 @@ fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Resul
     if let Some(unknown) = args.replace.iter().find(|name| !names.contains(name)) {
         return Err(usage(format!("--replace: '{unknown}' is not in the list"), "nothing was changed; check the name"));
     }
-    folder::warn_of_unlisted(&args.out, &prefix, &names);
+    warn_of_unlisted(&args.out, &prefix, &names);
     let folders = names.into_iter().map(|name| Folder::open(&args.out, tenant, region, name, &forms));
     let mut folders = folders
-        .collect::<anyhow::Result<Vec<_>>>()
+        .collect::<Result<Vec<_>, _>>()
         .hint("nobody was enrolled; move the folder away, or choose another --out")?;
-    requests::assign(args.csr.as_deref(), &mut folders, &args.replace).map_err(wrong)?;
+    assign_requests(args.csr.as_deref(), &mut folders, &args.replace).map_err(wrong)?;
     Ok(folders)
+}
+
+fn warn_of_unlisted(out: &Path, prefix: &str, names: &[Label]) {
+    let left = some(unlisted(out, prefix, names).iter());
+    if !left.is_empty() {
+        let advice = "they are not renewed; add them to the list, or revoke them and delete their folders";
+        complain("warning", &format!("these devices have a folder, but are not in the list: {left}; {advice}"));
+    }
 }
 
 /// Says which flags do not apply to the devices that have a certificate.
@@ -224,7 +241,7 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
         refuse_administrators(&actor, tenant, &places)?;
     }
     if !places.is_empty() && !args.dry_run {
-        folder::prepare(&args.out)?;
+        prepare(&args.out)?;
         let actor = args.actor.actor()?;
         let revoked = revoke::group::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
         let left = revoke::schedules::Left::of(&actor, tenant, &places);
@@ -284,7 +301,7 @@ pub(crate) fn read_names(list: &Path, column: Option<&str>, prefix: Option<&str>
     let decoded = glocal_core::text::decode(&bytes);
     let text = decoded.map_err(|error| usage(format!("{file}: {error}"), "save the list as text or as CSV"))?.text;
     let outcome = if prefix.is_some() { "nobody was enrolled" } else { "nothing was changed" };
-    list::names(&text, column, prefix).map_err(|mistake| {
+    glocal_devices::names(&text, column, prefix).map_err(|mistake| {
         usage(format!("{file}:{}: {}", mistake.line, mistake.text), format!("{outcome}; {}", mistake.advice))
     })
 }
@@ -292,26 +309,6 @@ pub(crate) fn read_names(list: &Path, column: Option<&str>, prefix: Option<&str>
 fn proxy_of(actor: &Actor) -> Option<Proxy> {
     let Actor::Administrator(options) = actor else { return None };
     options.addresses.iter().find_map(Address::proxy).cloned()
-}
-
-/// Reports the folders with which no device can connect, and returns the others.
-fn usable<'f>(folders: &'f [Folder], clients: &[ClientInfo], report: &mut Report) -> anyhow::Result<Vec<&'f Folder>> {
-    let revoked: BTreeSet<_> =
-        clients.iter().filter(|client| client.state == "revoked").map(|client| client.name.as_str()).collect();
-    let mut usable = Vec::new();
-    for folder in folders {
-        let is_revoked = folder.chain().is_some() && revoked.contains(folder.agent());
-        match folder.fault().or(is_revoked.then_some("its certificate is revoked")) {
-            Some(fault) => {
-                report.add(
-                    folder,
-                    Err(anyhow::anyhow!("{fault}; take the name out of the list, or to give the device a new key, delete its folder, or use --replace")),
-                )?;
-            }
-            None => usable.push(folder),
-        }
-    }
-    Ok(usable)
 }
 
 /// Warns of the devices that the tenant's rules do not confine to subjects of their own.
@@ -336,35 +333,6 @@ fn warn_of_known(actor: &Actor, tenant: &TenantId, new: &[&Folder]) -> anyhow::R
     Ok(())
 }
 
-/// Renews the devices whose keys are in their folders. Returns those of the others that need a renewal.
-async fn renew_all<'f>(
-    folders: &[&'f Folder],
-    force: bool,
-    proxy: Option<&Proxy>,
-    report: &mut Report,
-) -> anyhow::Result<Vec<&'f Folder>> {
-    let (with_key, keyless): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.request().is_none());
-    let (due, young) = requests::by_need(&keyless, force, proxy).await;
-    let renew_one = async |folder: &Folder| {
-        let options = with_proxy(folder.options(), proxy);
-        let attempt = || async {
-            match renew_if_needed(&options).await? {
-                Renewal::NotDue(chain) if !force => Ok(Outcome::NotDue(chain)),
-                Renewal::Renewed(chain) => Ok(Outcome::Renewed(chain)),
-                // The clock of this machine says nothing about those of the device and its broker.
-                Renewal::NotDue(_) | Renewal::Waiting(_) | Renewal::NotRenewable => {
-                    renew(&options).await.map(Outcome::Renewed)
-                }
-            }
-        };
-        when_ready(attempt).await
-    };
-    each(&with_key, renew_one, report).await?;
-    let keep = async |folder: &Folder| folder.chain().cloned().map(Outcome::NotDue).context("it has no certificate");
-    each(&young, keep, report).await?;
-    Ok(due)
-}
-
 /// Enrols new devices, and renews those with a request.
 fn enrol_batch(
     actor: &Actor,
@@ -376,71 +344,10 @@ fn enrol_batch(
     let created = token::create_for_agent(actor, request)?;
     let secret: Token = created.token.parse()?;
     let proxy = proxy_of(actor);
-    let result = block_on(async {
-        let applicant = when_ready(|| Applicant::through(secret.clone(), proxy.as_ref())).await?;
-        each(batch, async |folder| certify(&applicant, folder, key_kind).await, report).await
-    });
+    let result = block_on(enrol_all(batch, &secret, key_kind, proxy.as_ref(), report));
     if result.is_err() || report.has_failures() || batch.iter().any(|folder| folder.chain().is_some()) {
         // A token that stays open does no harm, because nobody has its secret.
         let _ = token::end(actor, &created.info.id);
     }
     result
-}
-
-async fn certify(applicant: &Applicant, folder: &Folder, key_kind: Option<KeyKind>) -> anyhow::Result<Outcome> {
-    let (name, root) = (folder.name(), applicant.root_pem());
-    match (folder.request(), folder.chain()) {
-        (Some(request), Some(old)) => {
-            let chain = when_ready(|| applicant.renew_request(name, request, old)).await?;
-            folder.store_renewal(&root, &chain)?;
-            Ok(Outcome::Renewed(chain))
-        }
-        (Some(request), None) => {
-            let chain = when_ready(|| applicant.enrol_request(name, request)).await?;
-            folder.store(&root, None, &chain)?;
-            Ok(Outcome::Enrolled(chain))
-        }
-        (None, _) => {
-            let key = key_kind.or(folder.key_kind()).unwrap_or_default().generate()?;
-            let chain = when_ready(|| applicant.enrol_as(name, &key)).await?;
-            folder.store(&root, Some(&key), &chain)?;
-            Ok(Outcome::Enrolled(chain))
-        }
-    }
-}
-
-/// Does the work for each folder. Stops after a failure that all further ones would have, too.
-async fn each(
-    folders: &[&Folder],
-    work: impl AsyncFn(&Folder) -> anyhow::Result<Outcome>,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    for group in folders.chunks(CALLS) {
-        let results = join_all(group.iter().map(|folder| work(folder))).await;
-        let mut obstacle = None;
-        for (folder, result) in group.iter().zip(results) {
-            match result {
-                Err(error) if !is_of_one_device(&error) => obstacle = Some(error),
-                Ok(outcome @ (Outcome::Renewed(_) | Outcome::NotDue(_))) => {
-                    report.add(folder, folder.write_forms().map(|()| outcome))?;
-                }
-                result => report.add(folder, result)?,
-            }
-        }
-        obstacle.map_or(Ok(()), Err)?;
-    }
-    Ok(())
-}
-
-fn is_of_one_device(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref(),
-        Some(
-            EnrollError::Refused(_)
-                | EnrollError::NotRenewable(_)
-                | EnrollError::Credentials(_)
-                | EnrollError::Key(_)
-                | EnrollError::File { .. }
-        )
-    )
 }

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::path::Path;
 
 use anyhow::Context as _;
-use glocal_core::limits::{PLAN_BYTES_MAX, SECRET_FILE_BYTES_MAX};
+use glocal_core::limits::PLAN_BYTES_MAX;
 
 use super::output::{note, stderr_is_terminal};
 
@@ -14,34 +14,6 @@ pub(crate) fn read_plan_text(file: &Path) -> anyhow::Result<String> {
     let bytes = glocal_fabric::files::read(file, PLAN_BYTES_MAX).with_context(|| name.to_string())?;
     let bytes = bytes.with_context(|| format!("{name}: No such file or directory"))?;
     Ok(glocal_settings::decode(&bytes, file)?)
-}
-
-/// Returns the text of a file with a secret, in any encoding that editors use. No error shows a part of it.
-pub(crate) fn read_secret(file: &Path) -> anyhow::Result<String> {
-    let name = file.display();
-    let bytes = glocal_fabric::files::read(file, SECRET_FILE_BYTES_MAX).with_context(|| name.to_string())?;
-    let bytes = bytes.with_context(|| format!("{name}: No such file or directory"))?;
-    Ok(glocal_core::text::decode(&bytes).with_context(|| name.to_string())?.text)
-}
-
-/// Returns the only line of such a file. Spaces belong to the password.
-pub(crate) fn read_password(file: &Path) -> anyhow::Result<String> {
-    match read_secret(file)?.trim_matches('\n') {
-        "" => anyhow::bail!("{}: the file is empty", file.display()),
-        text if text.contains('\n') => {
-            anyhow::bail!("{}: the file has several lines; leave only the secret", file.display())
-        }
-        line => Ok(line.to_owned()),
-    }
-}
-
-/// Makes a password of 100 bits. It has no letters that look alike, and begins with one, so that a spreadsheet keeps it as text.
-pub(crate) fn new_password() -> anyhow::Result<String> {
-    const SIGNS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-    let mut random = [0; 20];
-    aws_lc_rs::rand::fill(&mut random).ok().context("the system has no random bytes")?;
-    let signs = random.iter().filter_map(|byte| SIGNS.get(usize::from(*byte) % SIGNS.len()));
-    Ok(b"g".iter().chain(signs).copied().map(char::from).collect())
 }
 
 /// Returns true if a person can be asked.

@@ -12,11 +12,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context as _;
+use glocal_backup::RESTORING;
 use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
 use glocal_core::listener::{Listener, Ports, Transport};
 use glocal_core::name::NodeId;
 use glocal_enroll::api::NodeSettings;
+pub(crate) use glocal_fabric::words::quoted_path as quoted;
 use glocal_files::{Draft, PUBLIC, PUBLIC_DIRECTORY, SECRET_DIRECTORY, make_directory};
 use glocal_node::config::{Config, SOCKET};
 use rustix::process::geteuid;
@@ -29,8 +31,6 @@ use super::{WithHint as _, usage};
 
 pub(super) mod detach;
 
-/// File that exists from the first write of a restore until its last one.
-pub(crate) const RESTORING: &str = "restoring";
 const SERVICE_CONFIG: &str = "/etc/glocal/node.toml";
 const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system"];
 
@@ -280,13 +280,6 @@ pub(crate) fn taken_port(address: IpAddr, ports: Ports) -> Option<(Listener, u16
         };
         error.is_some_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
     })
-}
-
-/// Returns a path as one word of a shell.
-pub(crate) fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+@".contains(c));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 pub(crate) fn succeed(command: &mut Command) -> anyhow::Result<()> {

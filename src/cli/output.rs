@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::{LazyLock, OnceLock};
 
 pub(crate) use glocal_core::text::printable as escape;
+pub(crate) use glocal_fabric::words::counted;
 use glocal_core::text::{printable_json, printable_lines};
 
 /// Error: the reader of standard output has closed the pipe.
@@ -150,12 +151,6 @@ pub(crate) fn complain(kind: &str, text: &str) {
 /// Writes a plain text and a line end to standard error. Unprintable characters are escaped, except line feeds and tabs.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", printable_lines(text.as_bytes()));
-}
-
-/// Returns a number and a noun in the matching form, such as `2 messages`.
-pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 fn aligned(header: &[&str], rows: &[Vec<String>]) -> String {

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use glocal_fabric::files::read_password;
 use glocal_client::{ConnectError, ConnectOptions};
 use glocal_proxy::nats::{self, Relay};
 use serde_json::json;
@@ -17,7 +18,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::connect::ConnectArgs;
 use super::failure::new_path;
-use super::input::read_password;
 use super::output::{complain, print};
 use super::runtime::{block_on, interrupted};
 use super::{WithHint as _, usage};

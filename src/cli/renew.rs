@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use glocal_devices::update_forms;
 use glocal_client::ConnectOptions;
 use glocal_enroll::folder::device_options;
 use glocal_enroll::{Chain, Controller, Renewal, keep_renewed, renew, renew_if_needed};
@@ -12,7 +13,6 @@ use glocal_fabric::inspect::date;
 use serde_json::json;
 
 use super::context_store::{self, Store, saved_options};
-use super::enrol::update_forms;
 use super::join::keys::{CERTIFICATE, KEY, Keys, ROOT};
 use super::output::{Out, complain, escape, note};
 use super::renewal::EARLY_PATIENCE;

@@ -1,59 +1,32 @@
 //! Retries calls to the *controller*, the broker that enrols machines and renews certificates, and adds advice to their errors.
 
-use std::time::{Duration, Instant};
-
 use glocal_client::dial::DialError;
-use glocal_enroll::EnrollError;
+use glocal_enroll::{EnrollError, retry};
 
 use super::failure::with_hint;
 use super::output::complain;
-
-/// Time for which a controller may be out of reach.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The same for one that answers, but is not ready. It waits up to a minute after its start.
-const NOT_READY_PATIENCE: Duration = Duration::from_secs(90);
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// Repeats a call while the controller is out of reach, and says so.
 pub(super) async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
 ) -> anyhow::Result<T> {
-    repeat(call, PATIENCE).await
+    retry::patiently(call, tell).await.map_err(advised)
 }
 
 /// Repeats a call while the controller answers that it is not ready. One that is out of reach is an error at once.
 pub(super) async fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
 ) -> anyhow::Result<T> {
-    repeat(call, Duration::ZERO).await
+    retry::when_ready(call, tell).await.map_err(advised)
 }
 
-async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
-    call: impl Fn() -> F,
-    out_of_reach: Duration,
-) -> anyhow::Result<T> {
-    let began = Instant::now();
-    let mut told = String::new();
-    loop {
-        let error = match call().await {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_PATIENCE } else { out_of_reach };
-        let is_permanent = !error.is_transient() || error.obstacle().is_some_and(DialError::is_lasting);
-        if is_permanent || began.elapsed() > patience {
-            return Err(advised(error));
-        }
-        if told != error.to_string() {
-            told = error.to_string();
-            complain("note", &format!("{told}; trying for {} s", patience.as_secs()));
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
+/// Shows why a call is repeated.
+pub(super) fn tell(reason: &str) {
+    complain("note", reason);
 }
 
 /// Adds the next step to an error of a call to the controller.
-fn advised(error: EnrollError) -> anyhow::Error {
+pub(super) fn advised(error: EnrollError) -> anyhow::Error {
     let hint = match &error {
         _ if error.obstacle().is_some_and(DialError::is_of_proxy) => {
             "a join takes --proxy http://USER@HOST:PORT with --proxy-password-file FILE, or --proxy none; other commands use the \

@@ -36,6 +36,8 @@ pub mod folder;
 mod join;
 mod pin;
 mod renew;
+#[doc(hidden)]
+pub mod retry;
 mod token;
 mod waiting;
 

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
+use glocal_core::limits::SECRET_FILE_BYTES_MAX;
 
 /// Problem with a file, shown as `path: text`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +41,29 @@ pub fn read(path: &Path, limit: usize) -> io::Result<Option<Vec<u8>>> {
 /// As [`read`], or [`ErrorKind::NotFound`].
 pub fn read_existing(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     read(path, limit)?.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no such file"))
+}
+
+/// Returns the text of a file with a secret, in any encoding that editors use.
+///
+/// # Errors
+/// The file is missing, too large or no text. No error shows a part of it.
+pub fn read_secret(file: &Path) -> Result<String, FileError> {
+    let bytes = read(file, SECRET_FILE_BYTES_MAX).map_err(FileError::at(file))?;
+    let bytes = bytes.ok_or("No such file or directory").map_err(FileError::at(file))?;
+    Ok(glocal_core::text::decode(&bytes).map_err(FileError::at(file))?.text)
+}
+
+/// Returns the only line of such a file. Spaces belong to the password.
+///
+/// # Errors
+/// As [`read_secret`], or the file has no line or several.
+pub fn read_password(file: &Path) -> Result<String, FileError> {
+    let problem = match read_secret(file)?.trim_matches('\n') {
+        "" => "the file is empty",
+        text if text.contains('\n') => "the file has several lines; leave only the secret",
+        line => return Ok(line.to_owned()),
+    };
+    Err(FileError::at(file)(problem))
 }
 
 /// Returns the problem of a file that a later release wrote.

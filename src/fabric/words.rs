@@ -1,6 +1,7 @@
 //! Small pieces of text for messages and generated files.
 
 use std::fmt::Display;
+use std::path::Path;
 
 /// Joins the texts of items with commas.
 #[must_use]
@@ -22,4 +23,18 @@ pub fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
 #[must_use]
 pub fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
+}
+
+/// Returns a path as one word of a shell.
+#[must_use]
+pub fn quoted_path(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+@".contains(c));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+/// Returns a number and a noun in the matching form, such as `2 messages`.
+pub fn counted(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }

@@ -6,6 +6,8 @@ pub(crate) mod fine_timer;
 pub mod gauge;
 pub mod last_backup;
 pub mod live;
+pub mod owner;
+pub mod paced;
 pub mod proxies;
 pub(crate) mod random;
 pub(crate) mod reasons;

@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use glocal_backup::{List, PIPE};
 use glocal_core::text::shell_word;
 use glocal_core::time::UnixTime;
 use glocal_fabric::words::some;
 use serde_json::{Map, Value, json};
 
-use super::PIPE;
-use super::list::List;
 use crate::installation::quoted;
 use crate::stream::show_size;
 

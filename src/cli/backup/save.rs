@@ -3,34 +3,23 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use glocal_backup::{BackupError, CONTEXTS, Job, List, PIPE, Piped, Shelf, check_disk, path_of, resolved};
 use glocal_core::name::TenantId;
-use glocal_core::time::UnixTime;
-use glocal_fabric::apply::now;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::words::some;
 use glocal_node::ops::protocol::RefusalCode;
 use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::ops::protocol::streams::{Action, Exported, Keys};
-use indicatif::ProgressBar;
 
-use super::contents::FILES;
-use super::gather::{gather, path_of, resolved};
+use super::host::{Terminal, for_library, for_user};
 use super::key::KeyArgs;
-use super::list::{EXPORT_SUFFIX, LIST, List, Part};
-use super::service::{CONTEXTS, Service};
-use super::shelf::Shelf;
-use super::sink::Sink;
-use super::source::Source;
-use super::{PIPE, disk, marks, report};
+use super::report;
 use crate::context_store::Store;
 use crate::failure::{new_path, with_hint};
 use crate::installation::{DirArgs, quoted};
-use crate::object::progress;
-use crate::output::{self, complain, counted, note};
-use crate::owner::as_owner;
+use crate::output::{self, complain, note};
 use crate::socket::Broker;
 use crate::stream::operate::{Declined, ask, receive, send};
 use crate::stream::warn_of_damage;
@@ -45,10 +34,6 @@ Examples:
 A backup has the broker's configuration, keys and streams, and at a controller the fabric without
 the root's key. A missing key file is created. Keep a copy of it elsewhere, apart from the backups.
 If the store is damaged, the backup has the rest, and the exit code is 1.";
-
-/// Number of attempts for a tenant's export. It can be slower than a burst of publishes, or meet another export.
-const ATTEMPTS: u32 = 3;
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Arguments of `glocal backup`.
 #[derive(Debug, clap::Args)]
@@ -75,24 +60,29 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     check_usage(args, is_piped)?;
     let key = args.key.find()?;
     let inventory = inventory(&args.broker)?;
-    let state = path_of(&inventory, "state_dir").context("the broker names no state_dir")?;
+    let state = path_of(&inventory, "state_dir").ok_or(BackupError::NoStateDirectory)?;
     if !is_piped {
-        disk::check(&args.to, state)?;
+        check_disk(&args.to, state).map_err(for_user)?;
     }
-    let shelf = (!is_piped).then(|| Shelf::open(&args.to, &inventory.node)).transpose()?;
+    let shelf = (!is_piped).then(|| Shelf::open(&args.to, &inventory.node)).transpose().map_err(for_user)?;
     let key = key.map_or_else(|| create_key(args, shelf.as_ref()), Ok)?;
-    let on_shelf = shelf.as_ref().map(|shelf| shelf.last_order(&key)).transpose()?.flatten();
-    let last_order = on_shelf.max(marks::last_order(state));
-    let job = Job { args, inventory: &inventory, state, key: &key, last_order };
+    let job = Job {
+        inventory: &inventory,
+        state,
+        is_service: DirArgs { dir: Some(state.to_owned()) }.installation()?.is_service(),
+        key: &key,
+        key_file: args.key.key_file.as_deref(),
+        broker: &Running(&args.broker),
+        host: &Terminal,
+    };
 
     let (list, path) = match &shelf {
-        Some(shelf) => job.add_to(shelf)?,
-        None => (job.write_to_stdout()?, args.to.clone()),
+        Some(shelf) => job.add_to(shelf, args.keep.is_some()).map_err(for_user)?,
+        None => (write_to_stdout(&job)?, args.to.clone()),
     };
-    marks::note_order(state, &list);
     name_foreign_contexts(&inventory);
     let deleted = match shelf.zip(args.keep) {
-        Some((shelf, keep)) => shelf.prune(&path, &list, &key, keep.into())?,
+        Some((shelf, keep)) => shelf.prune(&path, &list, &key, keep.into(), &Terminal).map_err(for_user)?,
         None => Vec::new(),
     };
     let lines = report::saved(&path, &list, inventory.database.as_deref(), &deleted);
@@ -151,6 +141,14 @@ fn create_key(args: &Args, shelf: Option<&Shelf>) -> anyhow::Result<Keys> {
     Ok(key)
 }
 
+fn write_to_stdout(job: &Job<'_>) -> anyhow::Result<List> {
+    let Piped { list, awaits_confirmation } = job.write_to_stdout().map_err(for_user)?;
+    if awaits_confirmation {
+        note("'glocal status' counts this backup once 'glocal restore - --dry-run' has read its copy on this machine");
+    }
+    Ok(list)
+}
+
 /// Names this user's contexts of other fabrics, as for a forward. Only their operators could replace them.
 fn name_foreign_contexts(inventory: &Inventory) {
     let roots = |file: &Path| read_certificates(file).unwrap_or_default();
@@ -167,129 +165,20 @@ fn name_foreign_contexts(inventory: &Inventory) {
     }
 }
 
-/// One backup.
-struct Job<'a> {
-    args: &'a Args,
-    inventory: &'a Inventory,
-    state: &'a Path,
-    key: &'a Keys,
-    /// Highest [`List::order`] of the broker's earlier backups.
-    last_order: Option<i64>,
-}
+/// The running broker, behind its socket.
+struct Running<'a>(&'a Broker);
 
-impl Job<'_> {
-    /// Writes the backup into a directory with backups. Returns its list and its path.
-    fn add_to(&self, shelf: &Shelf) -> anyhow::Result<(List, PathBuf)> {
-        // The time in a backup's name has only whole seconds, so the command waits until the name is free.
-        let mut created = now();
-        while shelf.path_at(created).exists() {
-            std::thread::sleep(Duration::from_millis(100));
-            created = now();
+impl glocal_backup::Broker for Running<'_> {
+    fn export(&self, tenant: &TenantId, key: &Keys, mut out: &mut dyn Write) -> Result<Exported, BackupError> {
+        let socket = send(self.0.clone(), Action::Export, Some(tenant), Keys::parse(&key.text()));
+        match socket.and_then(|socket| receive::<Exported>(socket, &mut out, |_| ())) {
+            Ok(answer) => Ok(answer.report),
+            Err(error) if error.is::<Declined>() => Err(BackupError::Declined(error.to_string())),
+            Err(error) => Err(for_library(&error)),
         }
-        let (draft, path) = (shelf.draft(), shelf.path_at(created));
-        let store = (!self.inventory.tenants.is_empty()).then_some(self.state);
-        let written = Sink::directory(draft.clone(), store).and_then(|sink| {
-            let list = self.write(sink, created)?;
-            if self.args.keep.is_some() {
-                let verified = Source::open(&draft, self.key, "verifying").and_then(|mut source| source.verify());
-                verified.context("the new backup reads back wrong, so all older ones stay; check the disk")?;
-            }
-            glocal_files::rename(&draft, &path).with_context(|| format!("cannot make '{}'", path.display()))?;
-            Ok((list, path))
-        });
-        if written.is_err() {
-            // The next backup deletes what stays.
-            let _ = shelf.discard_draft();
-        }
-        let (list, path) = written?;
-        if list.is_whole() {
-            marks::note_whole(self.state, &list);
-        }
-        if let Err(error) = disk::remember(&self.args.to, self.state) {
-            complain("warning", &format!("the next backup cannot check that its disk is mounted: {error}"));
-        }
-        Ok((list, path))
     }
 
-    fn write_to_stdout(&self) -> anyhow::Result<List> {
-        let sink = Sink::stdout()?;
-        let is_durable = sink.is_durable();
-        let list = self.write(sink, now())?;
-        if list.is_whole() && is_durable {
-            marks::note_whole(self.state, &list);
-        } else if list.is_whole() {
-            marks::note_unconfirmed(self.state, &list);
-            note(
-                "'glocal status' counts this backup once 'glocal restore - --dry-run' has read its copy on this machine",
-            );
-        }
-        Ok(list)
-    }
-
-    fn write(&self, mut sink: Sink, created: UnixTime) -> anyhow::Result<List> {
-        let Self { args, inventory, state, key, last_order } = *self;
-        let progress = progress(None);
-        progress.set_message(format!("saving {FILES}"));
-        // The files are read as the broker's user, because root would follow that user's symbolic links to any file.
-        let key_file = args.key.key_file.as_deref().map(resolved);
-        let mut contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref()))?;
-        let installation = DirArgs { dir: Some(state.to_owned()) }.installation()?;
-        contents.service = installation.is_service().then(Service::gather).transpose()?;
-        let (files, ()) = sink.write(FILES, &progress, |out| contents.write(out, key))?;
-        drop(contents);
-        let mut list = List {
-            broker: inventory.node.clone(),
-            fabric: inventory.fabric.clone(),
-            created: created.0,
-            order: Some(last_order.map_or(created.0, |last| created.0.max(last.saturating_add(1)))),
-            parts: vec![files],
-            lacking: Vec::new(),
-            flaws: inventory.warnings.clone(),
-        };
-        for stored in inventory.tenants.iter().filter(|stored| stored.has_rows) {
-            let tenant = &stored.tenant;
-            match self.export(&mut sink, &TenantId::parse(tenant)?, &progress) {
-                Ok((part, exported)) => {
-                    list.parts.push(part);
-                    if exported.damaged > 0 {
-                        progress.suspend(|| warn_of_damage(&exported));
-                        list.flaws.push(format!(
-                            "the streams of '{tenant}' have {}",
-                            counted(exported.damaged, "damaged place")
-                        ));
-                    }
-                }
-                // One tenant must not cost the others their backup.
-                Err(error) if error.is::<Declined>() => {
-                    progress
-                        .suspend(|| complain("warning", &format!("the streams of '{tenant}' are not saved: {error}")));
-                    list.lacking.push(tenant.clone());
-                }
-                Err(error) => return Err(error.context(format!("the backup has failed in the streams of '{tenant}'"))),
-            }
-        }
-        sink.write(LIST, &progress, |out| Ok(out.write_all(list.encode(key)?.as_bytes())?))?;
-        sink.finish()?;
-        progress.finish_and_clear();
-        for flaw in &list.flaws {
-            complain("warning", flaw);
-        }
-        Ok(list)
-    }
-
-    fn export(&self, sink: &mut Sink, tenant: &TenantId, progress: &ProgressBar) -> anyhow::Result<(Part, Exported)> {
-        let name = format!("{tenant}{EXPORT_SUFFIX}");
-        progress.set_message(format!("saving {name}"));
-        let fill = |mut out: &mut dyn Write| {
-            let socket = send(self.args.broker.clone(), Action::Export, Some(tenant), Keys::parse(&self.key.text()))?;
-            Ok(receive::<Exported>(socket, &mut out, |_| ())?.report)
-        };
-        for _ in 1..ATTEMPTS {
-            match sink.write(&name, progress, fill) {
-                Err(error) if error.is::<Declined>() => std::thread::sleep(PAUSE),
-                result => return result,
-            }
-        }
-        sink.write(&name, progress, fill)
+    fn warn_of_damage(&self, exported: &Exported) {
+        warn_of_damage(exported);
     }
 }

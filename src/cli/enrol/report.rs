@@ -3,23 +3,16 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use glocal_devices::{DeviceError, Folder, Outcome};
 use glocal_enroll::Chain;
 use glocal_fabric::apply::now;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::folder::Folder;
-use crate::WithHint as _;
+use crate::{WithHint as _, retry};
 use crate::output::{Out, complain, counted, note, stderr_is_terminal};
 
 const FAILED: &str = "failed";
-
-/// Success for one device, with its certificate.
-pub(super) enum Outcome {
-    Enrolled(Chain),
-    Renewed(Chain),
-    NotDue(Chain),
-}
 
 pub(super) struct Report {
     out: Out,
@@ -51,15 +44,6 @@ impl Report {
             self.show(folder, result, folder.chain(), None)?;
         }
         self.finish(Ok(()))
-    }
-
-    pub(super) fn add(&mut self, folder: &Folder, result: anyhow::Result<Outcome>) -> anyhow::Result<()> {
-        match result {
-            Ok(Outcome::Enrolled(chain)) => self.show(folder, "enrolled", Some(&chain), None),
-            Ok(Outcome::Renewed(chain)) => self.show(folder, "renewed", Some(&chain), None),
-            Ok(Outcome::NotDue(chain)) => self.show(folder, "not due", Some(&chain), None),
-            Err(error) => self.show(folder, FAILED, folder.chain(), Some(format!("{error:#}"))),
-        }
     }
 
     pub(super) fn has_failures(&self) -> bool {
@@ -103,5 +87,29 @@ impl Report {
             }
             out.flush()
         })
+    }
+}
+
+impl glocal_devices::Report for Report {
+    type Error = anyhow::Error;
+
+    fn add(&mut self, folder: &Folder, result: Result<Outcome, DeviceError>) -> anyhow::Result<()> {
+        match result {
+            Ok(Outcome::Enrolled(chain)) => self.show(folder, "enrolled", Some(&chain), None),
+            Ok(Outcome::Renewed(chain)) => self.show(folder, "renewed", Some(&chain), None),
+            Ok(Outcome::NotDue(chain)) => self.show(folder, "not due", Some(&chain), None),
+            Err(error) => self.show(folder, FAILED, folder.chain(), Some(format!("{:#}", anyhow::Error::new(error)))),
+        }
+    }
+
+    fn waits(reason: &str) {
+        retry::tell(reason);
+    }
+
+    fn stops(error: DeviceError) -> anyhow::Error {
+        match error {
+            DeviceError::Enroll(error) => retry::advised(error),
+            error => error.into(),
+        }
     }
 }

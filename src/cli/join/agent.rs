@@ -4,13 +4,14 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use glocal_devices::agent_name;
 use glocal_client::dial::Proxy;
 use glocal_core::name::HostPort;
 use glocal_enroll::Applicant;
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
-use super::keys::{Keys, Stored, Way, agent_name, urls};
+use super::keys::{Keys, Stored, Way, urls};
 use super::{Args, checks, unsaved_proxy, warn};
 use crate::context_store::Store;
 use crate::installation::quoted;

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use glocal_devices::{agent_name, chain_in};
 use glocal_client::dial::Proxy;
 use glocal_controller::directory::write;
 use glocal_core::limits::NAME_STEM_BYTES_MAX;
@@ -323,13 +324,6 @@ impl Keys {
     }
 }
 
-/// Returns `<tenant>/<region>/<name>`.
-pub(crate) fn agent_name(chain: &Chain) -> String {
-    let name = chain.name();
-    let [region, agent] = [&name.region, &name.agent].map(|part| part.as_ref().map_or("-", Label::as_str));
-    format!("{}/{region}/{agent}", name.tenant)
-}
-
 /// Returns addresses with the scheme of TLS over TCP.
 pub(super) fn urls(addresses: &[String]) -> Vec<String> {
     addresses.iter().map(|address| format!("tls://{address}")).collect()
@@ -341,11 +335,4 @@ fn origin(dir: &Path) -> Option<JoinedWith> {
 
 fn is_of_agent(dir: &Path, agent: &str) -> bool {
     chain_in(dir).is_ok_and(|known| agent_name(&known) == agent)
-}
-
-/// Returns the certificate in the folder of a client.
-pub(crate) fn chain_in(dir: &Path) -> anyhow::Result<Chain> {
-    let file = dir.join(CERTIFICATE);
-    Chain::new(read_certificates(&file)?)
-        .with_context(|| format!("'{}' has no certificate of a client", file.display()))
 }

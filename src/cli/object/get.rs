@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
+use glocal_node::os::paced::Paced;
 use glocal_client::Download;
 use indicatif::ProgressBar;
 
@@ -15,7 +16,7 @@ use crate::bucket::name;
 use crate::failure::{new_path, usage};
 use crate::output::{Out, stdout_is_terminal};
 use crate::runtime::interrupted;
-use crate::stream::{Home, Paced, show_size};
+use crate::stream::{Home, show_size};
 
 /// Arguments of `glocal object get`.
 #[derive(Debug, clap::Args)]

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use glocal_devices::new_password;
 use glocal_proxy::passwords::{self, is_login, name_in, new_line};
 use serde_json::json;
 
 use crate::enrol::read_names;
 use crate::failure::{new_path, with_hint};
-use crate::input::new_password;
 use crate::output::{Out, complain, counted, note, print};
 use crate::spreadsheet::quoted_cell;
 

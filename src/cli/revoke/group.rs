@@ -97,7 +97,7 @@ impl Group {
             }
             Actor::Operator(_) => {}
             Actor::Administrator(options) => {
-                let own = crate::join::keys::agent_name(&Chain::of(options)?);
+                let own = glocal_devices::agent_name(&Chain::of(options)?);
                 if names.remove(&own) {
                     complain("note", &format!("your own name stays; 'glocal revoke --agent {own}' ends it"));
                 }

@@ -11,13 +11,13 @@ use anyhow::{Context as _, anyhow, bail};
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
 use glocal_files::{Draft, SECRET};
+use glocal_node::os::paced::Paced;
 use glocal_node::ops::protocol::streams::{Action, Command, Done, Exported, Interim, Keys, TenantCount};
 use glocal_node::ops::protocol::{Refusal, Request};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::paced::Paced;
 use crate::output::{self, counted};
 use crate::socket::{self, Broker, Received};
 use crate::{WithHint, usage};

@@ -16,16 +16,16 @@ const END: u32 = 0;
 const ABANDONED: u32 = u32::MAX;
 
 /// Writer of one part.
-pub(super) struct ChunkWriter<W>(W);
+pub(crate) struct ChunkWriter<W>(W);
 
 impl<W: Write> ChunkWriter<W> {
-    pub(super) fn begin(mut out: W, name: &str) -> io::Result<Self> {
+    pub(crate) fn begin(mut out: W, name: &str) -> io::Result<Self> {
         out.write_all(&[u8::try_from(name.len()).map_err(io::Error::other)?])?;
         out.write_all(name.as_bytes())?;
         Ok(Self(out))
     }
 
-    pub(super) fn end(mut self, is_complete: bool) -> io::Result<()> {
+    pub(crate) fn end(mut self, is_complete: bool) -> io::Result<()> {
         self.0.write_all(&if is_complete { END } else { ABANDONED }.to_be_bytes())
     }
 }
@@ -46,7 +46,7 @@ impl<W: Write> Write for ChunkWriter<W> {
 }
 
 /// Reader of one part. It fails at the end of an abandoned part, and if the stream ends first.
-pub(super) struct ChunkReader<R> {
+pub(crate) struct ChunkReader<R> {
     input: R,
     /// Unread bytes of the current chunk.
     rest: u64,
@@ -55,7 +55,7 @@ pub(super) struct ChunkReader<R> {
 
 impl<R: Read> ChunkReader<R> {
     /// Returns the name of the next part, and its reader.
-    pub(super) fn begin(mut input: R) -> io::Result<(String, Self)> {
+    pub(crate) fn begin(mut input: R) -> io::Result<(String, Self)> {
         let mut length = [0];
         input.read_exact(&mut length)?;
         let mut name = vec![0; usize::from(u8::from_be_bytes(length))];
@@ -63,7 +63,7 @@ impl<R: Read> ChunkReader<R> {
         Ok((name.escape_ascii().to_string(), Self { input, rest: 0, end: None }))
     }
 
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         self.end == Some(ABANDONED)
     }
 }
@@ -91,7 +91,7 @@ impl<R: Read> Read for ChunkReader<R> {
 }
 
 /// Gives the early end of a stream a text for people.
-pub(super) fn cut_off(error: io::Error) -> io::Error {
+pub(crate) fn cut_off(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => io::Error::other("it is incomplete, and ends before its list"),
         _ => error,

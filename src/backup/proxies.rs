@@ -6,22 +6,21 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::text::shell_word;
 use glocal_enroll::folder::{CERTIFICATE, KEY, MARK, ROOT};
+use glocal_fabric::words::quoted_path;
 use glocal_node::os::proxies::{self, DIRECTORY, Record};
 use glocal_proxy::mqtt::BROKER_FILE;
 
-use crate::installation::quoted;
-
 /// A proxy in a backup. All places are relative to `state_dir`.
-pub(super) struct Saved {
-    pub(super) name: String,
+pub(crate) struct Saved {
+    pub(crate) name: String,
     /// Place and text of its record.
-    pub(super) record: (PathBuf, Vec<u8>),
+    pub(crate) record: (PathBuf, Vec<u8>),
     /// Each file, with its place.
-    pub(super) files: Vec<(PathBuf, PathBuf)>,
+    pub(crate) files: Vec<(PathBuf, PathBuf)>,
 }
 
 /// Returns the proxies of a broker, or the name of one whose files are not known.
-pub(super) fn all(state: &Path) -> Vec<Result<Saved, String>> {
+pub(crate) fn all(state: &Path) -> Vec<Result<Saved, String>> {
     let save =
         |found: proxies::Found| found.record.and_then(|record| save(state, &found.name, record)).ok_or(found.name);
     proxies::below(state).into_iter().map(save).collect()
@@ -53,14 +52,15 @@ fn save(state: &Path, name: &str, old: Record) -> Option<Saved> {
 }
 
 /// Returns the commands that start the restored proxies of a broker.
-pub(super) fn commands(state: &Path) -> Vec<String> {
+#[must_use]
+pub fn proxy_commands(state: &Path) -> Vec<String> {
     let command = |record: Record| {
         let mut files = vec![("--logins", record.logins), ("--devices", record.devices)];
         files.extend(record.tls.into_iter().flat_map(|(chain, key)| [("--tls-cert", chain), ("--tls-key", key)]));
         let options = record.options.iter().map(shell_word);
         let files =
-            files.into_iter().map(|(flag, file)| format!("{flag} {}", quoted(&state.join(DIRECTORY).join(file))));
-        format!("glocal proxy --dir {} {}", quoted(state), Vec::from_iter(options.chain(files)).join(" "))
+            files.into_iter().map(|(flag, file)| format!("{flag} {}", quoted_path(&state.join(DIRECTORY).join(file))));
+        format!("glocal proxy --dir {} {}", quoted_path(state), Vec::from_iter(options.chain(files)).join(" "))
     };
     proxies::below(state).into_iter().filter_map(|found| found.record).map(command).collect()
 }

@@ -3,23 +3,27 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure};
 use glocal_client::dial::Proxy;
 use glocal_core::name::Label;
 use glocal_enroll::device::is_outdated;
 use glocal_enroll::{Chain, with_proxy};
 use glocal_fabric::apply::now;
 
-use super::folder::{Folder, read_request};
+use crate::error::{DeviceError, Result};
+use crate::folder::{Folder, read_request};
 
 /// Gives each device that needs a first certificate its request. `source` is a directory, or the file of the only device.
-pub(super) fn assign(source: Option<&Path>, folders: &mut [Folder], replaced: &[Label]) -> anyhow::Result<()> {
+///
+/// # Errors
+/// A request is missing or malformed, or has a key that its device must not get.
+pub fn assign_requests(source: Option<&Path>, folders: &mut [Folder], replaced: &[Label]) -> Result<()> {
     if let Some(source) = source {
-        ensure!(source.exists(), "--csr: '{}' does not exist", source.display());
-        ensure!(
-            source.is_dir() || folders.len() == 1,
-            "--csr: a list of several devices needs a directory with NAME.csr"
-        );
+        if !source.exists() {
+            return Err(DeviceError::NoRequests(source.to_owned()));
+        }
+        if !source.is_dir() && folders.len() != 1 {
+            return Err(DeviceError::OneRequestForMany);
+        }
     }
     let mut owners = BTreeMap::new();
     for folder in folders {
@@ -27,26 +31,26 @@ pub(super) fn assign(source: Option<&Path>, folders: &mut [Folder], replaced: &[
         let old_key = folder.chain().and_then(Chain::key);
         let is_new = old_key.is_none() && folder.fault().is_none() || replaced.contains(&name);
         let Some(file) = source.map(|source| file_of(source, &name)) else {
-            ensure!(
-                !is_new || folder.request().is_none(),
-                "{name} makes its own key, so --replace needs --csr with a new one"
-            );
+            if is_new && folder.request().is_some() {
+                return Err(DeviceError::ReplacementWithoutRequest(name));
+            }
             continue;
         };
         if !is_new && !file.exists() {
             continue;
         }
         let request = read_request(&file)?;
-        let file = file.display();
         if let Some(other) = owners.insert(request.key(), name.clone()) {
-            bail!("'{file}' has the same key as the request of {other}");
+            return Err(DeviceError::SharedKey { file, other });
         }
         let is_same = old_key == Some(request.key());
+        if is_new && is_same {
+            return Err(DeviceError::RevokedKey { file, name });
+        }
         if is_new {
-            ensure!(!is_same, "'{file}' has the key that --replace would revoke; let {name} make a new one");
             folder.set_request(request);
-        } else {
-            ensure!(is_same || old_key.is_none(), "'{file}' has another key than {name} has now; add --replace {name}");
+        } else if !is_same && old_key.is_some() {
+            return Err(DeviceError::ChangedKey { file, name });
         }
     }
     Ok(())
@@ -57,7 +61,7 @@ fn file_of(source: &Path, name: &Label) -> PathBuf {
 }
 
 /// Returns the folders whose certificates are due or outdated by a rekey, and then the others.
-pub(super) async fn by_need<'f>(
+pub(crate) async fn by_need<'f>(
     folders: &[&'f Folder],
     force: bool,
     proxy: Option<&Proxy>,

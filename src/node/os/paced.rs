@@ -14,7 +14,8 @@ const PART_BYTES: usize = 8 * STORE_STEP_BYTES;
 /// Syncs a file while it is written. One sync at the end would make the commits of a home on the same disk wait for all of it.
 ///
 /// A thread syncs one part while the next one is written. Call [`Write::flush`] at the end: the system reports a failed sync only once.
-pub(crate) struct Paced<'f> {
+#[derive(Debug)]
+pub struct Paced<'f> {
     file: &'f File,
     stays_in_cache: bool,
     unsynced_bytes: usize,
@@ -22,12 +23,13 @@ pub(crate) struct Paced<'f> {
 }
 
 impl<'f> Paced<'f> {
-    pub(crate) const fn new(file: &'f File) -> Self {
+    /// Begins to write a file.
+    pub const fn new(file: &'f File) -> Self {
         Self { file, stays_in_cache: true, unsynced_bytes: 0, syncer: None }
     }
 
     /// Works as [`Self::new`], for a file that must not push the pages of a store out of the system's cache.
-    pub(crate) const fn uncached(file: &'f File) -> Self {
+    pub const fn uncached(file: &'f File) -> Self {
         Self { file, stays_in_cache: false, unsynced_bytes: 0, syncer: None }
     }
 

@@ -3,18 +3,20 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
+use glocal_fabric::words::quoted_path;
 use glocal_files::SECRET;
 
-use crate::failure::with_hint;
-use crate::installation::quoted;
-use crate::owner::as_owner;
+use crate::as_owner;
+use crate::error::{BackupError, Result};
 
 /// File in `state_dir` with the mount point that the last backup went to.
-pub(super) const LAST_DISK: &str = "last-backup-disk";
+const LAST_DISK: &str = "last-backup-disk";
 
 /// Fails if `directory` is below a mount point without its disk. Such a point is known from `/etc/fstab`, or from the last backup.
-pub(super) fn check(directory: &Path, state: &Path) -> anyhow::Result<()> {
+///
+/// # Errors
+/// [`BackupError::NotMounted`].
+pub fn check_disk(directory: &Path, state: &Path) -> Result<()> {
     let directory = real(directory);
     let remembered = as_owner(state, || Ok(std::fs::read_to_string(state.join(LAST_DISK)).ok()))?;
     let remembered = remembered.map(|text| PathBuf::from(text.trim_end_matches('\n')));
@@ -26,15 +28,14 @@ pub(super) fn check(directory: &Path, state: &Path) -> anyhow::Result<()> {
     let listed = if mounted.is_empty() { Vec::new() } else { mount_points("/etc/fstab") };
     let (point, other_way) = match (listed.iter().find(is_missing), remembered.iter().find(is_missing)) {
         (Some(point), _) => (point, "take it out of /etc/fstab".to_owned()),
-        (None, Some(point)) => (point, format!("delete {}", quoted(&state.join(LAST_DISK)))),
+        (None, Some(point)) => (point, format!("delete {}", quoted_path(&state.join(LAST_DISK)))),
         (None, None) => return Ok(()),
     };
-    let error = anyhow!("the disk of {} is not mounted; no backup was made", quoted(point));
-    Err(with_hint(error, format!("mount it; if it is gone for good, {other_way}")))
+    Err(BackupError::NotMounted { point: point.clone(), other_way })
 }
 
 /// Notes the disk of a finished backup.
-pub(super) fn remember(directory: &Path, state: &Path) -> anyhow::Result<()> {
+pub(crate) fn remember(directory: &Path, state: &Path) -> Result<()> {
     let Some(point) = device_root(&real(directory)).filter(|point| point.parent().is_some()) else { return Ok(()) };
     let text = format!("{}\n", point.display());
     as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_DISK), text.as_bytes(), SECRET)?))

@@ -6,32 +6,30 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use glocal_core::limits::BACKUP_DISK_PERCENT_MAX;
 use glocal_files::{Draft, SECRET, SECRET_DIRECTORY, make_directory};
-use indicatif::ProgressBar;
+use glocal_node::os::paced::Paced;
 
-use super::chunks::ChunkWriter;
-use super::list::{MAGIC, Meter, Part};
-use crate::stream::Paced;
-
-const STDOUT_FAILED: &str = "cannot write to standard output";
+use crate::chunks::ChunkWriter;
+use crate::error::{At as _, BackupError, Result};
+use crate::host::Progress;
+use crate::list::{MAGIC, Meter, Part};
 
 /// Destination of the parts.
-pub(super) enum Sink {
+pub(crate) enum Sink {
     Directory { path: PathBuf, shares_disk: bool },
     Stream(BufWriter<File>),
 }
 
 impl Sink {
     /// Creates the directory. `store` is the directory of the broker's store, if it has one.
-    pub(super) fn directory(path: PathBuf, store: Option<&Path>) -> anyhow::Result<Self> {
-        make_directory(&path, SECRET_DIRECTORY).with_context(|| format!("cannot make '{}'", path.display()))?;
+    pub(crate) fn directory(path: PathBuf, store: Option<&Path>) -> Result<Self> {
+        make_directory(&path, SECRET_DIRECTORY).at(BackupError::Make, &path)?;
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
         Ok(Self::Directory { shares_disk: store.and_then(device) == device(&path), path })
     }
 
-    pub(super) fn stdout() -> anyhow::Result<Self> {
+    pub(crate) fn stdout() -> Result<Self> {
         // `Stdout` itself would search all bytes for line ends.
         let mut out = BufWriter::new(File::from(io::stdout().as_fd().try_clone_to_owned()?));
         out.write_all(MAGIC.as_bytes())?;
@@ -39,12 +37,12 @@ impl Sink {
     }
 
     /// Writes one part. If `fill` fails, the part does not count, and can be written again.
-    pub(super) fn write<T>(
+    pub(crate) fn write<T>(
         &mut self,
         name: &str,
-        progress: &ProgressBar,
-        fill: impl FnOnce(&mut dyn Write) -> anyhow::Result<T>,
-    ) -> anyhow::Result<(Part, T)> {
+        progress: &dyn Progress,
+        fill: impl FnOnce(&mut dyn Write) -> Result<T>,
+    ) -> Result<(Part, T)> {
         let metered = |out: &mut dyn Write| {
             let mut meter = Meter::new(out, progress);
             fill(&mut meter).map(|result| (meter.into_part(name), result))
@@ -52,36 +50,35 @@ impl Sink {
         match self {
             Self::Directory { path, shares_disk } => {
                 let file = path.join(name);
-                let failed = || format!("cannot write '{}'", file.display());
-                let draft = Draft::begin(&file, SECRET).with_context(failed)?;
+                let draft = Draft::begin(&file, SECRET).at(BackupError::Write, &file)?;
                 let watched = shares_disk.then(|| draft.file());
                 let mut out = Sparing { out: Paced::uncached(draft.file()), watched };
                 let filled = metered(&mut out)?;
-                out.flush().with_context(failed)?;
-                draft.create().with_context(failed)?;
+                out.flush().at(BackupError::Write, &file)?;
+                draft.create().at(BackupError::Write, &file)?;
                 Ok(filled)
             }
             Self::Stream(out) => {
-                let mut part = ChunkWriter::begin(out, name).context(STDOUT_FAILED)?;
+                let mut part = ChunkWriter::begin(out, name).map_err(BackupError::Stdout)?;
                 let filled = metered(&mut part);
-                part.end(filled.is_ok()).context(STDOUT_FAILED)?;
+                part.end(filled.is_ok()).map_err(BackupError::Stdout)?;
                 filled
             }
         }
     }
 
     /// Returns true if [`Self::finish`] proves that the parts are stored.
-    pub(super) fn is_durable(&self) -> bool {
+    pub(crate) fn is_durable(&self) -> bool {
         let Self::Stream(out) = self else { return true };
         out.get_ref().metadata().is_ok_and(|metadata| metadata.is_file())
     }
 
     /// Returns when all parts are on stable storage, or in the pipe.
-    pub(super) fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         let Self::Stream(mut out) = self else { return Ok(()) };
-        out.flush().context(STDOUT_FAILED)?;
+        out.flush().map_err(BackupError::Stdout)?;
         if out.get_ref().metadata()?.is_file() {
-            out.get_ref().sync_data().context(STDOUT_FAILED)?;
+            out.get_ref().sync_data().map_err(BackupError::Stdout)?;
         }
         Ok(())
     }

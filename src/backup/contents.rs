@@ -9,7 +9,6 @@
 use std::io::{Read, Write};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, anyhow, ensure};
 use bytes::{Buf as _, Bytes};
 use glocal_core::limits::BACKUP_FILES_BYTES_MAX;
 use glocal_core::text::hex;
@@ -17,18 +16,19 @@ use glocal_node::ops::protocol::backup::StoredTenant;
 use glocal_node::ops::protocol::streams::Keys;
 use serde::{Deserialize, Serialize};
 
-use super::list::START_BYTES;
-use super::service::Service;
-use super::stays_below;
+use crate::error::{BackupError, Result};
+use crate::list::START_BYTES;
+use crate::service::Service;
+use crate::stays_below;
 
 /// Name of the part.
-pub(super) const FILES: &str = "broker.files";
+pub(crate) const FILES: &str = "broker.files";
 const MAGIC: [u8; 16] = *b"glocal-broker--1";
 
 /// Location of a file. A relative path stays below its directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Location {
+pub(crate) enum Location {
     /// Below `state_dir`. A controller's directory is `fabric` there, wherever it was.
     State(PathBuf),
     /// Below the directory of the configuration.
@@ -39,75 +39,78 @@ pub(super) enum Location {
 
 /// A saved file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct SavedFile {
-    pub(super) place: Location,
+pub(crate) struct SavedFile {
+    pub(crate) place: Location,
     /// True if everybody could read it.
-    pub(super) public: bool,
-    pub(super) length: usize,
+    pub(crate) public: bool,
+    pub(crate) length: usize,
     #[serde(skip)]
-    pub(super) bytes: Bytes,
+    pub(crate) bytes: Bytes,
 }
 
 /// Contents of a backup, except the messages of its streams.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Contents {
+pub struct Contents {
     /// Random id of the backup, in hexadecimal. It is known once the part is read.
     #[serde(skip)]
-    pub(super) id: String,
-    pub(super) broker: String,
-    pub(super) fabric: String,
+    pub(crate) id: String,
+    pub(crate) broker: String,
+    pub(crate) fabric: String,
     /// Begin of the backup, in seconds since 1970.
-    pub(super) created: i64,
+    pub(crate) created: i64,
     /// Name of the configuration's file, whose extension decides about its form.
-    pub(super) config_name: PathBuf,
-    pub(super) config: String,
-    pub(super) config_public: bool,
+    pub config_name: PathBuf,
+    pub(crate) config: String,
+    pub(crate) config_public: bool,
     /// Each key of the configuration that names a path, with the place of that path.
-    pub(super) paths: Vec<(String, Location)>,
+    pub(crate) paths: Vec<(String, Location)>,
     /// Other keys that had their value from `-D` or the environment.
-    pub(super) outside: Vec<String>,
+    pub outside: Vec<String>,
     /// URL of the cell's database.
-    pub(super) database: Option<String>,
-    pub(super) tenants: Vec<StoredTenant>,
-    pub(super) files: Vec<SavedFile>,
+    pub database: Option<String>,
+    pub(crate) tenants: Vec<StoredTenant>,
+    pub(crate) files: Vec<SavedFile>,
     /// Units beside the broker. It is missing without the Debian package, and in backups of 0.7.0.
     #[serde(default)]
-    pub(super) service: Option<Service>,
+    pub(crate) service: Option<Service>,
 }
 
 impl Contents {
-    pub(super) fn file(&self, place: &Location) -> Option<&SavedFile> {
+    pub(crate) fn file(&self, place: &Location) -> Option<&SavedFile> {
         self.files.iter().find(|file| file.place == *place)
     }
 
     /// Returns the place that a key of the configuration names.
-    pub(super) fn place_of(&self, key: &str) -> Option<&Location> {
+    pub(crate) fn place_of(&self, key: &str) -> Option<&Location> {
         self.paths.iter().find(|(known, _)| known == key).map(|(_, place)| place)
     }
 
-    pub(super) fn write(&self, out: &mut dyn Write, key: &Keys) -> anyhow::Result<()> {
-        let manifest = serde_json::to_vec(self)?;
-        let mut plain = u32::try_from(manifest.len())?.to_be_bytes().to_vec();
+    pub(crate) fn write(&self, out: &mut dyn Write, key: &Keys) -> Result<()> {
+        let manifest = serde_json::to_vec(self).map_err(BackupError::other)?;
+        let mut plain = u32::try_from(manifest.len()).map_err(BackupError::other)?.to_be_bytes().to_vec();
         plain.extend(manifest);
         for file in &self.files {
             plain.extend_from_slice(&file.bytes);
         }
-        let start = [MAGIC, glocal_fabric::pki::random()?].concat();
-        let sealed = key.seal(&start, &plain)?;
-        ensure!(sealed.len() as u64 <= BACKUP_FILES_BYTES_MAX, "the broker's files are too large for a backup");
+        let start = [MAGIC, glocal_fabric::pki::random().map_err(BackupError::other)?].concat();
+        let sealed = key.seal(&start, &plain).map_err(BackupError::other)?;
+        if sealed.len() as u64 > BACKUP_FILES_BYTES_MAX {
+            return Err(BackupError::FilesTooLarge);
+        }
         out.write_all(&start)?;
         Ok(out.write_all(&sealed)?)
     }
 
-    pub(super) fn read(input: &mut dyn Read, key: &Keys) -> anyhow::Result<Self> {
-        let mut bytes = Vec::new();
-        input.take(BACKUP_FILES_BYTES_MAX + START_BYTES as u64).read_to_end(&mut bytes)?;
-        let damaged = || anyhow!("{FILES} is damaged");
+    pub(crate) fn read(input: &mut dyn Read, key: &Keys) -> Result<Self> {
+        let bytes = glocal_files::read_start(input, BACKUP_FILES_BYTES_MAX + START_BYTES as u64)?;
+        let damaged = || BackupError::PartDamaged(FILES);
         let (start, sealed) = bytes.split_at_checked(START_BYTES).ok_or_else(damaged)?;
         let id = hex(start.strip_prefix(&MAGIC).ok_or_else(damaged)?);
-        ensure!(key.knows(sealed), "{FILES} is encrypted with another key");
+        if !key.knows(sealed) {
+            return Err(BackupError::PartWithOtherKey(FILES));
+        }
         let plain = key.open(start, sealed).ok_or_else(damaged)?;
-        let contents = Self::decode(plain.into()).with_context(|| format!("{FILES} is malformed"))?;
+        let contents = Self::decode(plain.into()).ok_or(BackupError::PartMalformed(FILES))?;
         Ok(Self { id, ..contents })
     }
 
@@ -130,10 +133,10 @@ impl Contents {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    pub(in crate::backup) fn with_files(places: &[Location]) -> Contents {
+    pub(crate) fn with_files(places: &[Location]) -> Contents {
         let file =
             |place: &Location| SavedFile { place: place.clone(), public: false, length: 6, bytes: "secret".into() };
         Contents {
@@ -153,7 +156,7 @@ pub(super) mod tests {
         }
     }
 
-    fn read_back(place: Location) -> anyhow::Result<Contents> {
+    fn read_back(place: Location) -> Result<Contents> {
         let (key, mut part) = (Keys::random().unwrap(), Vec::new());
         with_files(&[place]).write(&mut part, &key).unwrap();
         assert!(!part.windows(6).any(|window| window == b"secret"));

@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::Context as _;
 use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FOUND_BYTES_MAX};
 use glocal_enroll::folder::MARK;
 use glocal_fabric::words::join;
@@ -19,15 +17,14 @@ use glocal_node::os::proxies::{self, SERVICE_PROXY_DIRECTORY};
 use glocal_proxy::mqtt::BROKER_FILE;
 use serde::{Deserialize, Serialize};
 
-use super::stays_below;
-use crate::installation::succeed;
-use crate::output::complain;
-use crate::owner::as_owner;
+use crate::error::{At as _, BackupError, Result};
+use crate::host::Host;
+use crate::{as_owner, stays_below};
 
 const TIMER: &str = "glocal-backup.timer";
 const TIMER_KEY: &str = "/etc/glocal/backup.key";
 /// Directory with the contexts of all forwards.
-pub(super) const CONTEXTS: &str = "/var/lib/glocal-forward";
+pub const CONTEXTS: &str = "/var/lib/glocal-forward";
 const UNITS: &str = "/etc/systemd/system";
 const FORWARD: Template = Template { command: "forward", plural: "forwards", directory: CONTEXTS };
 const PROXY: Template = Template { command: "proxy", plural: "proxies", directory: SERVICE_PROXY_DIRECTORY };
@@ -48,7 +45,7 @@ type Texts = BTreeMap<PathBuf, String>;
 
 /// The package's units on the machine of a backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Service {
+pub(crate) struct Service {
     /// True if the timer was enabled, or had its key.
     has_timer: bool,
     /// True if `systemctl edit` has changed the backup's unit.
@@ -72,8 +69,8 @@ struct Instance {
 
 impl Service {
     /// Reads the state of this machine.
-    pub(super) fn gather() -> anyhow::Result<Self> {
-        warn_of_outside_files();
+    pub(crate) fn gather(host: &dyn Host) -> Result<Self> {
+        warn_of_outside_files(host);
         Ok(Self {
             has_timer: is_enabled("timers.target.wants", TIMER) || Path::new(TIMER_KEY).exists(),
             is_timer_edited: Path::new(UNITS).join("glocal-backup.service.d").exists(),
@@ -85,12 +82,12 @@ impl Service {
     }
 
     /// Returns the state that a backup of 0.7.0 stands for. Whoever restores one wants further ones.
-    pub(super) fn unknown() -> Self {
+    fn unknown() -> Self {
         Self { has_timer: true, ..Self::default() }
     }
 
     /// Returns a warning for a machine without the package.
-    pub(super) fn left_out(&self) -> Option<String> {
+    fn left_out(&self) -> Option<String> {
         let name = |(template, instances): (Template, &Instances)| {
             let names = join(instances.keys().map(|name| name.escape_debug()));
             (!names.is_empty()).then(|| format!("the {} {names}", template.plural))
@@ -100,27 +97,51 @@ impl Service {
     }
 
     /// Lets the timer run with `key`. Returns a line for the user, unless the old machine had no timer.
-    pub(super) fn restore_timer(&self, key: &Keys) -> anyhow::Result<Option<String>> {
+    fn restore_timer(&self, key: &Keys, host: &dyn Host) -> Result<Option<String>> {
         if !self.has_timer {
             return Ok(None);
         }
         if !Path::new(TIMER_KEY).exists() {
             glocal_files::create(Path::new(TIMER_KEY), format!("{}\n", *key.text()).as_bytes(), SECRET)
-                .context(TIMER_KEY)?;
+                .at(BackupError::File, Path::new(TIMER_KEY))?;
         }
-        succeed(Command::new("systemctl").args(["enable", "--now", "--quiet", TIMER]))?;
+        host.run("systemctl", &["enable", "--now", "--quiet", TIMER])?;
         let edit = "; the old machine had other settings, so repeat 'systemctl edit glocal-backup'";
         Ok(Some(format!("the nightly backup runs with {TIMER_KEY}{}", if self.is_timer_edited { edit } else { "" })))
     }
+}
 
-    /// Returns a line for the user, if there are any forwards.
-    pub(super) fn restore_forwards(&self) -> anyhow::Result<Option<String>> {
-        FORWARD.restore(&self.forwards, &self.contexts)
-    }
+/// Result of a restore for the timer, the forwards and the proxies. The broker can start without them.
+#[derive(Debug, Default)]
+pub struct Units {
+    /// A line for each kind of unit that runs again.
+    pub lines: Vec<String>,
+    /// A line for each kind that does not.
+    pub warnings: Vec<String>,
+}
 
-    /// Returns a line for the user, if there are any proxies.
-    pub(super) fn restore_proxies(&self) -> anyhow::Result<Option<String>> {
-        PROXY.restore(&self.proxies, &self.proxy_files)
+impl Units {
+    /// Restores the units of a backup, if the broker `is_service` of the package.
+    pub(crate) fn restore(saved: Option<Service>, is_service: bool, key: &Keys, host: &dyn Host) -> Self {
+        let service = saved.unwrap_or_else(Service::unknown);
+        if !is_service {
+            return Self { lines: Vec::new(), warnings: Vec::from_iter(service.left_out()) };
+        }
+        let mut units = Self::default();
+        for (what, result) in [
+            ("nightly backup", service.restore_timer(key, host)),
+            ("forwards", FORWARD.restore(&service.forwards, &service.contexts, host)),
+            ("proxies", PROXY.restore(&service.proxies, &service.proxy_files, host)),
+        ] {
+            match result {
+                Ok(line) => units.lines.extend(line),
+                Err(error) => {
+                    let cause = error.with_causes();
+                    units.warnings.push(format!("the {what} may not run: {cause}; repeat this restore"));
+                }
+            }
+        }
+        units
     }
 }
 
@@ -133,7 +154,7 @@ impl Template {
         format!("glocal-{}@{name}.service", self.command)
     }
 
-    fn instances(self) -> anyhow::Result<Instances> {
+    fn instances(self) -> Result<Instances> {
         let instance = |(file, options): (PathBuf, String)| {
             let name = file.to_str()?.strip_suffix(".conf")?;
             Some((
@@ -144,28 +165,24 @@ impl Template {
         Ok(texts_below(&self.options(), 0)?.into_iter().filter_map(instance).collect())
     }
 
-    fn files(self) -> anyhow::Result<Texts> {
+    fn files(self) -> Result<Texts> {
         let directory = Path::new(self.directory);
         as_owner(directory, || texts_below(directory, BACKUP_DEPTH_MAX))
     }
 
-    /// Writes the missing files, and starts the instances that were enabled.
-    fn restore(self, instances: &Instances, files: &Texts) -> anyhow::Result<Option<String>> {
-        self.restore_files(files).with_context(|| format!("cannot write to {}", self.directory))?;
+    /// Writes the missing files, and starts the instances that were enabled. Returns a line for the user, if there are any.
+    fn restore(self, instances: &Instances, files: &Texts, host: &dyn Host) -> Result<Option<String>> {
+        self.restore_files(files, host).map_err(|error| BackupError::UnitFiles(self.directory, error.into()))?;
         let mut started = Vec::new();
         for (name, Instance { options, is_enabled }) in instances {
             let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-            anyhow::ensure!(is_plain, "the {} '{}' has an unusual name", self.command, name.escape_debug());
-            make_directory(&self.options(), PUBLIC_DIRECTORY).with_context(|| self.options().display().to_string())?;
+            if !is_plain {
+                return Err(BackupError::UnitName { command: self.command, name: name.clone() });
+            }
+            make_directory(&self.options(), PUBLIC_DIRECTORY).at(BackupError::File, &self.options())?;
             write_missing(&self.options().join(format!("{name}.conf")), options, PUBLIC)?;
             if *is_enabled {
-                succeed(Command::new("systemctl").args([
-                    "enable",
-                    "--now",
-                    "--quiet",
-                    "--no-block",
-                    &self.unit(name),
-                ]))?;
+                host.run("systemctl", &["enable", "--now", "--quiet", "--no-block", &self.unit(name)])?;
                 started.push(name);
             }
         }
@@ -173,13 +190,13 @@ impl Template {
             .then(|| format!("these {} run, and wait for the broker: {}", self.plural, join(started.iter()))))
     }
 
-    fn restore_files(self, files: &Texts) -> anyhow::Result<()> {
+    fn restore_files(self, files: &Texts, host: &dyn Host) -> Result<()> {
         if files.is_empty() {
             return Ok(());
         }
         let directory = Path::new(self.directory);
         make_directory(directory, SECRET_DIRECTORY)?;
-        succeed(Command::new("chown").arg("glocal:").arg(directory))?;
+        host.run("chown", &["glocal:", self.directory])?;
         as_owner(directory, || {
             for (path, text) in files.iter().filter(|(path, _)| stays_below(path)) {
                 let file = directory.join(path);
@@ -196,36 +213,32 @@ fn is_enabled(target: &str, unit: &str) -> bool {
 }
 
 /// Names the files of the package's proxies that are elsewhere. A proxy talks to strangers, so its word makes no backup read a file.
-fn warn_of_outside_files() {
+fn warn_of_outside_files(host: &dyn Host) {
     let directory = Path::new(SERVICE_PROXY_DIRECTORY);
     for record in proxies::below(directory).into_iter().filter_map(|found| found.record) {
         let files = [record.logins, record.devices].into_iter().chain(record.tls.into_iter().flat_map(<[_; 2]>::from));
         for file in files.filter(|file| !file.starts_with(directory)) {
-            complain(
-                "warning",
-                &format!("{} of a proxy is left out; move it into {SERVICE_PROXY_DIRECTORY}", file.display()),
-            );
+            host.warn(&format!("{} of a proxy is left out; move it into {SERVICE_PROXY_DIRECTORY}", file.display()));
         }
     }
 }
 
-fn write_missing(file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+fn write_missing(file: &Path, text: &str, mode: u32) -> Result<()> {
     if file.symlink_metadata().is_ok() {
         return Ok(());
     }
-    glocal_files::create(file, text.as_bytes(), mode).with_context(|| format!("cannot write '{}'", file.display()))?;
+    glocal_files::create(file, text.as_bytes(), mode).at(BackupError::Write, file)?;
     Ok(std::fs::set_permissions(file, Permissions::from_mode(mode))?)
 }
 
 /// Returns the visible files in a directory and in `depth` levels below it, by their relative paths.
-fn texts_below(directory: &Path, depth: usize) -> anyhow::Result<Texts> {
-    let failed = |path: &Path| format!("{} cannot be saved", path.display());
+fn texts_below(directory: &Path, depth: usize) -> Result<Texts> {
     let mut texts = BTreeMap::new();
     if !directory.exists() {
         return Ok(texts);
     }
-    for entry in directory.read_dir().with_context(|| failed(directory))? {
-        let name = PathBuf::from(entry.with_context(|| failed(directory))?.file_name());
+    for entry in directory.read_dir().at(BackupError::Save, directory)? {
+        let name = PathBuf::from(entry.at(BackupError::Save, directory)?.file_name());
         let path = directory.join(&name);
         let is_hidden =
             name.to_string_lossy().starts_with('.') && ![MARK, BROKER_FILE].map(Path::new).contains(&name.as_path());
@@ -237,7 +250,7 @@ fn texts_below(directory: &Path, depth: usize) -> anyhow::Result<Texts> {
         if path.is_dir() && depth > 0 {
             texts.extend(texts_below(&path, depth - 1)?.into_iter().map(|(below, text)| (name.join(below), text)));
         } else if path.metadata().is_ok_and(|file| file.is_file() && file.len() <= BACKUP_FOUND_BYTES_MAX) {
-            let bytes = std::fs::read(&path).with_context(|| failed(&path))?;
+            let bytes = std::fs::read(&path).at(BackupError::Save, &path)?;
             texts.insert(name, String::from_utf8_lossy(&bytes).into_owned());
         }
     }

@@ -5,38 +5,38 @@ use std::path::Path;
 use glocal_files::SECRET;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 
-use super::list::List;
-use crate::output::complain;
-use crate::owner::as_owner;
+use crate::as_owner;
+use crate::host::Host;
+use crate::list::List;
 
 /// File with the [`List::order`] of the last backup.
-pub(super) const LAST_ORDER: &str = "last-backup-order";
+pub(crate) const LAST_ORDER: &str = "last-backup-order";
 /// File with the id of a backup that has gone into a pipe. Nobody knows yet whether all of it has arrived.
-pub(super) const UNCONFIRMED: &str = "last-backup-unconfirmed";
+const UNCONFIRMED: &str = "last-backup-unconfirmed";
 
 /// Returns the [`List::order`] of the broker's last backup.
-pub(super) fn last_order(state: &Path) -> Option<i64> {
+pub(crate) fn last_order(state: &Path) -> Option<i64> {
     read(state, LAST_ORDER)?.parse().ok()
 }
 
-pub(super) fn note_order(state: &Path, list: &List) {
-    write(state, LAST_ORDER, &list.order.unwrap_or(list.created).to_string());
+pub(crate) fn note_order(state: &Path, list: &List, host: &dyn Host) {
+    write(state, LAST_ORDER, &list.order.unwrap_or(list.created).to_string(), host);
 }
 
 /// Tells the broker of a backup that is known to be whole.
-pub(super) fn note_whole(state: &Path, list: &List) {
-    write(state, LAST_BACKUP_FILE, &list.created.to_string());
+pub(crate) fn note_whole(state: &Path, list: &List, host: &dyn Host) {
+    write(state, LAST_BACKUP_FILE, &list.created.to_string(), host);
 }
 
-pub(super) fn note_unconfirmed(state: &Path, list: &List) {
-    write(state, UNCONFIRMED, list.id());
+pub(crate) fn note_unconfirmed(state: &Path, list: &List, host: &dyn Host) {
+    write(state, UNCONFIRMED, list.id(), host);
 }
 
 /// Lets a backup count that was read back whole, if it is the last one that this broker has written into a pipe.
-pub(super) fn confirm(state: &Path, list: &List) {
+pub fn confirm(state: &Path, list: &List, host: &dyn Host) {
     let is_last = || last_order(state) == list.order;
     if list.is_whole() && read(state, UNCONFIRMED).as_deref() == Some(list.id()) && is_last() {
-        note_whole(state, list);
+        note_whole(state, list, host);
     }
 }
 
@@ -46,9 +46,9 @@ fn read(state: &Path, name: &str) -> Option<String> {
 }
 
 /// A failure does not spoil the backup.
-fn write(state: &Path, name: &str, line: &str) {
+fn write(state: &Path, name: &str, line: &str, host: &dyn Host) {
     let file = state.join(name);
     if let Err(error) = as_owner(state, || Ok(glocal_files::replace(&file, format!("{line}\n").as_bytes(), SECRET)?)) {
-        complain("warning", &format!("the broker will not know of this backup: {}: {error}", file.display()));
+        host.warn(&format!("the broker will not know of this backup: {}: {error}", file.display()));
     }
 }

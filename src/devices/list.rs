@@ -44,15 +44,20 @@ const NAME_COLUMN: &str =
 
 /// The first mistake in a list.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Mistake {
+pub struct Mistake {
     /// Line, from 1.
-    pub(super) line: usize,
-    pub(super) text: String,
-    pub(super) advice: &'static str,
+    pub line: usize,
+    /// Description of the mistake.
+    pub text: String,
+    /// The next step.
+    pub advice: &'static str,
 }
 
 /// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and region, or with any if there is none.
-pub(super) fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<Vec<Label>, Mistake> {
+///
+/// # Errors
+/// The first mistake.
+pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<Vec<Label>, Mistake> {
     let rows = rows::parse(text)?;
     let number = column.and_then(|column| column.trim().parse::<usize>().ok()?.checked_sub(1));
     let heading = column.filter(|_| number.is_none());

@@ -6,32 +6,36 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use glocal_core::text::hex;
 use glocal_node::config::{self, KEYS};
 use toml_edit::{DocumentMut, Item, TableLike};
 
-use super::contents::{Contents, Location, SavedFile};
-use super::gather::{MASTER_KEY, MASTER_KEY_FILE};
+use crate::contents::{Contents, Location, SavedFile};
+use crate::error::{BackupError, Result};
+use crate::gather::{MASTER_KEY, MASTER_KEY_FILE};
 
 /// Directory for the files of the configuration, if that is in `state_dir`. Both may have a `bundle.glocal`.
 const CONFIG_FILES: &str = "config";
 
 /// New places of a backup's files.
-pub(super) struct Layout<'c> {
+pub struct Layout<'c> {
     /// Each file to write, with its path.
-    pub(super) files: Vec<(PathBuf, &'c SavedFile)>,
-    pub(super) config_file: PathBuf,
-    pub(super) config: String,
+    pub(crate) files: Vec<(PathBuf, &'c SavedFile)>,
+    /// File that gets the configuration.
+    pub config_file: PathBuf,
+    pub(crate) config: String,
     /// Keys of the configuration that have got another path, with that path.
-    pub(super) moved: BTreeMap<String, PathBuf>,
-    pub(super) master_key: PathBuf,
+    pub moved: BTreeMap<String, PathBuf>,
+    pub(crate) master_key: PathBuf,
 }
 
 impl<'c> Layout<'c> {
     /// Lays a backup out for a `state_dir` and a file of the configuration, which are both absolute.
-    pub(super) fn new(contents: &'c Contents, state: &Path, config_file: PathBuf) -> anyhow::Result<Self> {
-        let config_directory = config_file.parent().context("the configuration has no directory")?;
+    ///
+    /// # Errors
+    /// The configuration is malformed, or cannot name a new path.
+    pub fn new(contents: &'c Contents, state: &Path, config_file: PathBuf) -> Result<Self> {
+        let config_directory = config_file.parent().ok_or(BackupError::NoConfigDirectory)?;
         let beside = if config_directory == state { state.join(CONFIG_FILES) } else { config_directory.to_owned() };
         let path_of = |place: &Location| match place {
             Location::State(path) => state.join(path),
@@ -45,7 +49,8 @@ impl<'c> Layout<'c> {
         let files = contents.files.iter().map(|file| (path_of(&file.place), file));
         let files = files.filter(|(path, file)| file.place != Location::Elsewhere(path.clone())).collect();
 
-        let named: BTreeMap<_, _> = config::named(&contents.config, &config_file, &[], [])?.paths.into_iter().collect();
+        let named = config::named(&contents.config, &config_file, &[], []).map_err(BackupError::other)?;
+        let named: BTreeMap<_, _> = named.paths.into_iter().collect();
         let wanted = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
         let moved: BTreeMap<_, _> = wanted.filter(|(key, path)| named.get(key) != Some(path)).collect();
         let mut config = contents.config.clone();
@@ -54,7 +59,7 @@ impl<'c> Layout<'c> {
             let relative = path.strip_prefix(config_directory).unwrap_or(path);
             let value = Some(relative.display().to_string()).filter(|text| !text.is_empty()).unwrap_or(".".to_owned());
             let set = if glocal_settings::has_pairs(&config_file) { set_in_pairs } else { set_in_toml };
-            config = set(&config, key, &value).with_context(|| format!("{key} cannot be set in the configuration"))?;
+            config = set(&config, key, &value).ok_or_else(|| BackupError::Unsettable(key.clone()))?;
         }
         let master_key = contents.place_of(MASTER_KEY).map_or_else(|| state.join(MASTER_KEY_FILE), path_of);
         Ok(Self { files, config_file, config, moved, master_key })
@@ -62,7 +67,7 @@ impl<'c> Layout<'c> {
 }
 
 /// Returns true if a file exists with this content.
-pub(super) fn has_bytes(path: &Path, bytes: &[u8]) -> bool {
+pub(crate) fn has_bytes(path: &Path, bytes: &[u8]) -> bool {
     let has_length = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == bytes.len() as u64);
     has_length && std::fs::read(path).is_ok_and(|found| found == bytes)
 }
@@ -111,8 +116,8 @@ fn set_in_pairs(text: &str, key: &str, value: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::contents::tests::with_files;
     use super::*;
+    use crate::contents::tests::with_files;
 
     /// Returns the new configuration of a broker with these paths, after it has checked that each one leads to its file.
     fn restored(config: &str, paths: &[(&str, Location)], state: &str, file: &str) -> String {

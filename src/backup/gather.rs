@@ -2,11 +2,10 @@
 //! controller's directory. It knows only the files to leave out, so a backup also has those that a later release adds.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read as _};
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
@@ -18,26 +17,32 @@ use glocal_node::ops::protocol::backup::Inventory;
 use glocal_node::os::last_backup::LAST_BACKUP_FILE;
 use rustls_pki_types::CertificateDer;
 
-use super::contents::{Contents, Location, SavedFile};
-use super::list::LIST;
-use super::{RESTORED, proxies, root_key};
-use crate::output::complain;
+use crate::contents::{Contents, Location, SavedFile};
+use crate::error::{At as _, BackupError, Result};
+use crate::host::Host;
+use crate::list::LIST;
+use crate::{RESTORED, proxies, root_key};
 
 /// Configuration key that names the file with the store's master key.
-pub(super) const MASTER_KEY: &str = "stream_key_file";
+pub(crate) const MASTER_KEY: &str = "stream_key_file";
 /// Default name of that file in `state_dir`.
-pub(super) const MASTER_KEY_FILE: &str = "stream-key";
+pub(crate) const MASTER_KEY_FILE: &str = "stream-key";
 const STORE_FILES: [&str; 5] = ["streams.redb", "streams.log", "streams.copies", "streams.reserve", MASTER_KEY_FILE];
 
 /// Returns the files of a broker. `backup_key` is left out.
-pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Path>) -> anyhow::Result<Contents> {
-    let mut found = Found::new(inventory, backup_key)?;
+pub(crate) fn gather(
+    inventory: &Inventory,
+    created: i64,
+    backup_key: Option<&Path>,
+    host: &dyn Host,
+) -> Result<Contents> {
+    let mut found = Found::new(inventory, backup_key, host)?;
     // The controller's directory is locked, because a change of the fabric writes several files.
     let directory = found.fabric.clone().map(|fabric| Directory::new(fabric, found.state.clone()));
-    let _turn = directory.as_ref().map(Directory::turn).transpose()?;
+    let _turn = directory.as_ref().map(Directory::turn).transpose().map_err(BackupError::other)?;
     found.roots = match (&directory, path_of(inventory, "fabric_root")) {
-        (Some(directory), _) => directory.all_roots()?,
-        (None, Some(file)) => read_certificates(file)?,
+        (Some(directory), _) => directory.all_roots().map_err(BackupError::other)?,
+        (None, Some(file)) => read_certificates(file).map_err(BackupError::other)?,
         (None, None) => Vec::new(),
     };
 
@@ -49,12 +54,16 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
             "fabric_dir" => Location::State(FABRIC.into()),
             // A restored store gets a new master key.
             MASTER_KEY if inventory.database.is_none() => found.place(&resolved(path)),
-            _ => found.add(&resolved(path)).with_context(|| format!("{key}: {} cannot be saved", path.display()))?,
+            _ => found.add(&resolved(path)).map_err(|source| BackupError::SaveNamed {
+                key: key.clone(),
+                path: path.clone(),
+                source,
+            })?,
         };
         paths.push((key.clone(), place));
     }
     if inventory.database.is_some() && path_of(inventory, MASTER_KEY).is_none() {
-        found.add(&found.state.join(MASTER_KEY_FILE)).context("the master key of the cell cannot be saved")?;
+        found.add(&found.state.join(MASTER_KEY_FILE)).map_err(BackupError::SaveMasterKey)?;
     }
     found.walk(&found.state.clone(), None)?;
     if let Some(fabric) = found.fabric.clone() {
@@ -62,17 +71,17 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
     }
     found.add_proxies()?;
     found.add_usage()?;
-    let bundle = parse_hex(&inventory.bundle).context("the broker's bundle is malformed")?;
+    let bundle = parse_hex(&inventory.bundle).ok_or(BackupError::MalformedBundle)?;
     found.insert(Location::State("bundle.glocal".into()), false, bundle.into());
 
-    let (config_public, config) = read(&inventory.config).with_context(|| inventory.config.display().to_string())?;
+    let (config_public, config) = read(&inventory.config).at(BackupError::File, &inventory.config)?;
     Ok(Contents {
         id: String::new(),
         broker: inventory.node.clone(),
         fabric: inventory.fabric.clone(),
         created,
         config_name: inventory.config.file_name().unwrap_or_default().into(),
-        config: decode(&config)?.text,
+        config: decode(&config).map_err(BackupError::other)?.text,
         config_public,
         paths,
         outside: inventory.outside.clone(),
@@ -84,19 +93,22 @@ pub(super) fn gather(inventory: &Inventory, created: i64, backup_key: Option<&Pa
 }
 
 /// Returns the path that a key of the broker's configuration names.
-pub(super) fn path_of<'i>(inventory: &'i Inventory, key: &str) -> Option<&'i Path> {
+#[must_use]
+pub fn path_of<'i>(inventory: &'i Inventory, key: &str) -> Option<&'i Path> {
     inventory.paths.iter().find(|(known, _)| known == key).map(|(_, path)| path.as_path())
 }
 
 /// Returns a path without links and `..` in its directory. The file itself may be a link, as a mounted secret is.
-pub(super) fn resolved(path: &Path) -> PathBuf {
+#[must_use]
+pub fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     resolve().unwrap_or(path)
 }
 
 /// The files so far, and the directories that decide about their places.
-struct Found {
+struct Found<'h> {
+    host: &'h dyn Host,
     state: PathBuf,
     fabric: Option<PathBuf>,
     config_directory: PathBuf,
@@ -107,15 +119,16 @@ struct Found {
     bytes: u64,
 }
 
-impl Found {
-    fn new(inventory: &Inventory, backup_key: Option<&Path>) -> anyhow::Result<Self> {
-        let real = |path: &Path| path.canonicalize().with_context(|| path.display().to_string());
+impl<'h> Found<'h> {
+    fn new(inventory: &Inventory, backup_key: Option<&Path>, host: &'h dyn Host) -> Result<Self> {
+        let real = |path: &Path| path.canonicalize().at(BackupError::File, path);
         let config = resolved(&inventory.config);
         let mut left_out = vec![config.clone()];
         let others = [backup_key, path_of(inventory, MASTER_KEY), path_of(inventory, "ready_file")];
         left_out.extend(others.into_iter().flatten().map(resolved));
         Ok(Self {
-            state: real(path_of(inventory, "state_dir").context("the broker names no state_dir")?)?,
+            host,
+            state: real(path_of(inventory, "state_dir").ok_or(BackupError::NoStateDirectory)?)?,
             fabric: path_of(inventory, "fabric_dir").map(real).transpose()?,
             config_directory: config.parent().unwrap_or(&config).to_owned(),
             left_out,
@@ -140,7 +153,7 @@ impl Found {
         }
     }
 
-    fn add(&mut self, path: &Path) -> anyhow::Result<Location> {
+    fn add(&mut self, path: &Path) -> std::io::Result<Location> {
         let (public, bytes) = read(path)?;
         let place = self.place(path);
         self.insert(place.clone(), public, bytes);
@@ -153,14 +166,16 @@ impl Found {
     }
 
     /// Adds the files of a directory, and with a `depth` those below it.
-    fn walk(&mut self, directory: &Path, depth: Option<usize>) -> anyhow::Result<()> {
+    fn walk(&mut self, directory: &Path, depth: Option<usize>) -> Result<()> {
         let Some(entries) = unless_gone(directory.read_dir(), directory)? else { return Ok(()) };
         for entry in entries {
-            let path = entry.with_context(|| directory.display().to_string())?.path();
+            let path = entry.at(BackupError::File, directory)?.path();
             let Some(metadata) = unless_gone(path.metadata(), &path)? else { continue };
             if metadata.is_dir() {
                 let Some(depth) = depth.filter(|_| self.belongs_to_fabric(&path)) else { continue };
-                ensure!(depth > 0, "{} is too deep, or part of a circle of links", path.display());
+                if depth == 0 {
+                    return Err(BackupError::TooDeep(path));
+                }
                 self.walk(&path, Some(depth - 1))?;
             } else if metadata.is_file() && !is_transient(&path, depth.is_none()) && !self.left_out.contains(&path) {
                 self.add_found(&path, metadata.len())?;
@@ -170,10 +185,10 @@ impl Found {
     }
 
     /// Adds the files of the proxies. A proxy whose files are gone must not cost the streams their backup.
-    fn add_proxies(&mut self) -> anyhow::Result<()> {
+    fn add_proxies(&mut self) -> Result<()> {
         for proxy in proxies::all(&self.state) {
             let Ok(proxy) = proxy.inspect_err(|name| {
-                complain("warning", &format!("the proxy {name} is left out: its folders cannot be read"));
+                self.host.warn(&format!("the proxy {name} is left out: its folders cannot be read"));
             }) else {
                 continue;
             };
@@ -182,28 +197,27 @@ impl Found {
                 match read(&file) {
                     Ok((_, bytes)) if root_key::is_in(&file, &bytes, &self.roots) => {}
                     Ok((_, bytes)) => self.insert(Location::State(place), false, bytes),
-                    Err(error) => complain(
-                        "warning",
-                        &format!("the proxy {} is saved without {}: {error}", proxy.name, file.display()),
-                    ),
+                    Err(error) => self.host.warn(&format!(
+                        "the proxy {} is saved without {}: {error}",
+                        proxy.name,
+                        file.display()
+                    )),
                 }
-                ensure!(
-                    self.bytes < BACKUP_FILES_BYTES_MAX,
-                    "the files of the proxy {} are too large for a backup",
-                    proxy.name
-                );
+                if self.bytes >= BACKUP_FILES_BYTES_MAX {
+                    return Err(BackupError::ProxyTooLarge(proxy.name));
+                }
             }
         }
         Ok(())
     }
 
     /// Adds the records of usage, the newest first. Years of them must not make a backup fail.
-    fn add_usage(&mut self) -> anyhow::Result<()> {
+    fn add_usage(&mut self) -> Result<()> {
         let mut files = Vec::new();
         let mut directories = vec![self.state.join(glocal_node::usage::DIRECTORY)];
         while let Some(directory) = directories.pop() {
             for entry in unless_gone(directory.read_dir(), &directory)?.into_iter().flatten() {
-                let entry = entry.with_context(|| directory.display().to_string())?;
+                let entry = entry.at(BackupError::File, &directory)?;
                 let Some(metadata) = unless_gone(entry.metadata(), &entry.path())? else { continue };
                 if metadata.is_dir() {
                     directories.push(entry.path());
@@ -216,10 +230,10 @@ impl Found {
         let limit = self.bytes + USAGE_BACKUP_BYTES_MAX;
         for (name, path, length) in files.into_iter().rev() {
             if self.bytes + length > limit {
-                complain(
-                    "note",
-                    &format!("the records of usage up to {} are left out, because of their size", name.display()),
-                );
+                self.host.note(&format!(
+                    "the records of usage up to {} are left out, because of their size",
+                    name.display()
+                ));
                 break;
             }
             self.add_found(&path, length)?;
@@ -236,9 +250,9 @@ impl Found {
         !(is_hidden || is_foreign || directory.canonicalize().is_ok_and(leads_back))
     }
 
-    fn add_found(&mut self, path: &Path, length: u64) -> anyhow::Result<()> {
+    fn add_found(&mut self, path: &Path, length: u64) -> Result<()> {
         if length > BACKUP_FOUND_BYTES_MAX {
-            complain("warning", &format!("{} is left out: it is too large for a file of a broker", path.display()));
+            self.host.warn(&format!("{} is left out: it is too large for a file of a broker", path.display()));
             return Ok(());
         }
         let Some((public, bytes)) = unless_gone(read(path), path)? else { return Ok(()) };
@@ -249,12 +263,14 @@ impl Found {
         let is_key = || String::from_utf8_lossy(&bytes).contains("PRIVATE KEY");
         if root_key::is_in(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
             if !path.ends_with(ROOT_KEY) {
-                complain("note", &format!("{} is left out: a root's key belongs offline", path.display()));
+                self.host.note(&format!("{} is left out: a root's key belongs offline", path.display()));
             }
         } else {
             self.insert(place, public, bytes);
         }
-        ensure!(self.bytes < BACKUP_FILES_BYTES_MAX, "the broker's files are too large for a backup");
+        if self.bytes >= BACKUP_FILES_BYTES_MAX {
+            return Err(BackupError::FilesTooLarge);
+        }
         Ok(())
     }
 }
@@ -270,17 +286,16 @@ fn is_transient(path: &Path, is_in_state: bool) -> bool {
 
 /// Returns true if a file is world-readable, and its bytes.
 fn read(path: &Path) -> std::io::Result<(bool, Bytes)> {
-    let file = std::fs::File::open(path)?;
+    let mut file = std::fs::File::open(path)?;
     let is_public = file.metadata()?.permissions().mode() & 0o004 != 0;
-    let mut bytes = Vec::new();
-    file.take(BACKUP_FILES_BYTES_MAX).read_to_end(&mut bytes)?;
+    let bytes = glocal_files::read_start(&mut file, BACKUP_FILES_BYTES_MAX)?;
     Ok((is_public, bytes.into()))
 }
 
 /// Returns `None` for a file that the running broker has deleted meanwhile.
-fn unless_gone<T>(result: std::io::Result<T>, path: &Path) -> anyhow::Result<Option<T>> {
+fn unless_gone<T>(result: std::io::Result<T>, path: &Path) -> Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).with_context(|| format!("{} cannot be saved", path.display())),
+        result => result.map(Some).at(BackupError::Save, path),
     }
 }

@@ -8,106 +8,111 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
-use glocal_core::format::{self, UPGRADE_HINT};
+use glocal_core::format;
 use glocal_core::limits::BACKUP_LIST_BYTES_MAX;
 use glocal_core::text::{hex, parse_hex};
 use glocal_node::ops::protocol::streams::Keys;
-use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 
+use crate::error::{BackupError, Result};
+use crate::host::Progress;
+
 /// Name of the list as a part.
-pub(super) const LIST: &str = "backup.list";
+pub(crate) const LIST: &str = "backup.list";
 /// End of the name of an export, after the tenant.
-pub(super) const EXPORT_SUFFIX: &str = ".streams";
+pub(crate) const EXPORT_SUFFIX: &str = ".streams";
 /// First line of a list, and of a stream.
-pub(super) const MAGIC: &str = "glocal-backup-1\n";
+pub(crate) const MAGIC: &str = "glocal-backup-1\n";
 /// Number of bytes that identify a part.
-pub(super) const START_BYTES: usize = 32;
+pub(crate) const START_BYTES: usize = 32;
 
 /// Description of a finished backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct List {
-    pub(super) broker: String,
-    pub(super) fabric: String,
+pub struct List {
+    /// Name of the broker.
+    pub broker: String,
+    /// Name of its fabric.
+    pub fabric: String,
     /// Begin of the backup, in seconds since 1970.
-    pub(super) created: i64,
+    pub created: i64,
     /// Place among the broker's backups, which no wrong clock changes: its time, or one more than the order of its predecessor if that
     /// is higher. Backups of 0.7.0 have none.
     #[serde(default)]
-    pub(super) order: Option<i64>,
-    pub(super) parts: Vec<Part>,
+    pub(crate) order: Option<i64>,
+    pub(crate) parts: Vec<Part>,
     /// Tenants whose export has failed.
-    pub(super) lacking: Vec<String>,
+    pub lacking: Vec<String>,
     /// A line for each sign that the store had lost messages before the backup.
-    pub(super) flaws: Vec<String>,
+    pub flaws: Vec<String>,
 }
 
 /// One part of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Part {
-    pub(super) name: String,
-    pub(super) bytes: u64,
+pub(crate) struct Part {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
     /// Its first [`START_BYTES`], in hexadecimal.
-    pub(super) start: String,
+    pub(crate) start: String,
 }
 
 impl List {
     /// Returns true if the backup has every message that the broker should have had.
-    pub(super) const fn is_whole(&self) -> bool {
+    pub const fn is_whole(&self) -> bool {
         self.lacking.is_empty() && self.flaws.is_empty()
     }
 
     /// Returns a text that no other backup has.
-    pub(super) fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         self.parts.first().map_or("", |part| &part.start)
     }
 
     /// Reads the list of a directory, and finds missing and cut files before any long work.
-    pub(super) fn of_directory(path: &Path, key: &Keys) -> anyhow::Result<Self> {
+    pub(crate) fn of_directory(path: &Path, key: &Keys) -> Result<Self> {
         let unreadable = |name: &str, error: io::Error| match error.kind() {
-            ErrorKind::NotFound => anyhow!("it is incomplete, and lacks {name}"),
-            _ => anyhow!("{name} cannot be read: {error}"),
+            ErrorKind::NotFound => BackupError::Incomplete(name.to_owned()),
+            _ => BackupError::PartUnreadable(name.to_owned(), error),
         };
         let list = Self::read(File::open(path.join(LIST)).map_err(|error| unreadable(LIST, error))?, key)?;
         for Part { name, bytes, .. } in &list.parts {
             let found = path.join(name).metadata().map_err(|error| unreadable(name, error))?.len();
-            ensure!(found == *bytes, "{name} is incomplete or from another backup: it has {found} bytes, not {bytes}");
+            if found != *bytes {
+                return Err(BackupError::PartSize { name: name.clone(), found, listed: *bytes });
+            }
         }
         Ok(list)
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    /// Returns the size of all parts.
+    pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.bytes).sum()
     }
 
     /// Returns the tenants that have an export.
-    pub(super) fn tenants(&self) -> Vec<&str> {
+    pub fn tenants(&self) -> Vec<&str> {
         self.parts.iter().filter_map(|part| part.name.strip_suffix(EXPORT_SUFFIX)).collect()
     }
 
-    pub(super) fn encode(&self, key: &Keys) -> anyhow::Result<String> {
-        let text = format!("{MAGIC}{}", serde_json::to_string(self)?);
-        let encoded = format!("{text}\n{}\n", hex(&key.seal(text.as_bytes(), &[])?));
-        ensure!(encoded.len() as u64 <= BACKUP_LIST_BYTES_MAX, "the broker has too many tenants for one backup");
+    pub(crate) fn encode(&self, key: &Keys) -> Result<String> {
+        let text = format!("{MAGIC}{}", serde_json::to_string(self).map_err(BackupError::other)?);
+        let seal = key.seal(text.as_bytes(), &[]).map_err(BackupError::other)?;
+        let encoded = format!("{text}\n{}\n", hex(&seal));
+        if encoded.len() as u64 > BACKUP_LIST_BYTES_MAX {
+            return Err(BackupError::TooManyTenants);
+        }
         Ok(encoded)
     }
 
-    pub(super) fn read(input: impl Read, key: &Keys) -> anyhow::Result<Self> {
-        let mut bytes = Vec::new();
-        input.take(BACKUP_LIST_BYTES_MAX).read_to_end(&mut bytes).with_context(|| format!("{LIST} cannot be read"))?;
+    pub(crate) fn read(mut input: impl Read, key: &Keys) -> Result<Self> {
+        let bytes = glocal_files::read_start(&mut input, BACKUP_LIST_BYTES_MAX);
+        let bytes = bytes.map_err(|error| BackupError::PartUnreadable(LIST.to_owned(), error))?;
         check_version(&bytes)?;
-        let damaged = || anyhow!("{LIST} is damaged");
+        let damaged = || BackupError::PartDamaged(LIST);
         let lines = std::str::from_utf8(&bytes).ok().and_then(|text| text.strip_suffix('\n')?.rsplit_once('\n'));
         let (text, seal) = lines.ok_or_else(damaged)?;
         let list = text.strip_prefix(MAGIC).and_then(|json| serde_json::from_str::<Self>(json).ok());
         let (list, seal) = list.zip(parse_hex(seal)).ok_or_else(damaged)?;
         if !key.knows(&seal) {
-            bail!(
-                "it is a backup of {} in the fabric '{}', and is encrypted with another key",
-                list.broker,
-                list.fabric
-            );
+            return Err(BackupError::OtherKey { broker: list.broker, fabric: list.fabric });
         }
         key.open(text.as_bytes(), &seal).ok_or_else(damaged)?;
         Ok(list)
@@ -115,31 +120,31 @@ impl List {
 }
 
 /// Refuses a list or a stream of a later release.
-pub(super) fn check_version(start: &[u8]) -> anyhow::Result<()> {
-    format::check_magic(start, b"glocal-backup-", format::FIRST).map_err(|newer| anyhow!("it {newer}; {UPGRADE_HINT}"))
+pub(crate) fn check_version(start: &[u8]) -> Result<()> {
+    format::check_magic(start, b"glocal-backup-", format::FIRST).map_err(BackupError::Newer)
 }
 
 /// Reader or writer of a part that notes the part's entry for the list, and shows the progress.
-pub(super) struct Meter<'p, F> {
+pub(crate) struct Meter<'p, F> {
     file: F,
-    progress: &'p ProgressBar,
+    progress: &'p dyn Progress,
     bytes: u64,
     start: Vec<u8>,
 }
 
 impl<'p, F> Meter<'p, F> {
-    pub(super) const fn new(file: F, progress: &'p ProgressBar) -> Self {
+    pub(crate) const fn new(file: F, progress: &'p dyn Progress) -> Self {
         Self { file, progress, bytes: 0, start: Vec::new() }
     }
 
-    pub(super) fn into_part(self, name: &str) -> Part {
+    pub(crate) fn into_part(self, name: &str) -> Part {
         Part { name: name.to_owned(), bytes: self.bytes, start: hex(&self.start) }
     }
 
     fn note(&mut self, buffer: &[u8], count: usize) {
         self.start.extend(buffer.iter().take(count.min(START_BYTES - self.start.len())));
         self.bytes += count as u64;
-        self.progress.inc(count as u64);
+        self.progress.advance(count as u64);
     }
 }
 

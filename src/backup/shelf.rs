@@ -6,7 +6,6 @@ use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
 use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
@@ -14,14 +13,15 @@ use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::ops::protocol::streams::Keys;
 use time::format_description::well_known::Rfc3339;
 
-use super::list::{LIST, List};
-use crate::output::complain;
+use crate::error::{At as _, BackupError, Result};
+use crate::host::Host;
+use crate::list::{LIST, List};
 
 /// Form of the time in a name, with a zero for each digit.
 const TIME: &str = "-00000000T000000Z";
 
 /// The backups of one broker in a directory. Only one command at a time has it.
-pub(super) struct Shelf {
+pub struct Shelf {
     path: PathBuf,
     /// Begin of the names of the broker's backups.
     prefix: String,
@@ -30,33 +30,39 @@ pub(super) struct Shelf {
 
 impl Shelf {
     /// Creates and locks the directory, and deletes what an interrupted command has left there.
-    pub(super) fn open(path: &Path, broker: &str) -> anyhow::Result<Self> {
-        let failed = || format!("cannot write to '{}'", path.display());
+    ///
+    /// # Errors
+    /// The directory cannot be written, is a backup itself, or is in use.
+    pub fn open(path: &Path, broker: &str) -> Result<Self> {
         if path.join(LIST).exists() {
-            bail!("'{}' is a backup itself; name the directory above it", path.display());
+            return Err(BackupError::ShelfIsBackup(path.to_owned()));
         }
-        make_directory(path, SECRET_DIRECTORY).with_context(failed)?;
+        make_directory(path, SECRET_DIRECTORY).at(BackupError::WriteInto, path)?;
         let prefix = broker.replace('/', "-");
         let mut options = File::options();
         options.write(true).create(true).truncate(false).mode(SECRET);
-        let lock = options.open(path.join(format!(".{prefix}.lock"))).with_context(failed)?;
+        let lock = options.open(path.join(format!(".{prefix}.lock"))).at(BackupError::WriteInto, path)?;
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
-                bail!("another backup of {broker} is being written to '{}'", path.display())
+                return Err(BackupError::ShelfLocked { broker: broker.to_owned(), path: path.to_owned() });
             }
-            locked => locked.with_context(failed)?,
+            locked => locked.at(BackupError::WriteInto, path)?,
         }
         let shelf = Self { path: path.to_owned(), prefix, _lock: lock };
-        shelf.discard_draft().with_context(failed)?;
+        shelf.discard_draft().at(BackupError::WriteInto, path)?;
         Ok(shelf)
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Returns the directory of a backup that is being written or deleted.
-    pub(super) fn draft(&self) -> PathBuf {
+    pub(crate) fn draft(&self) -> PathBuf {
         self.path.join(format!(".{}.part", self.prefix))
     }
 
-    pub(super) fn discard_draft(&self) -> std::io::Result<()> {
+    pub(crate) fn discard_draft(&self) -> std::io::Result<()> {
         match std::fs::remove_dir_all(self.draft()) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -64,24 +70,30 @@ impl Shelf {
     }
 
     /// Returns the directory of a finished backup that has begun at this time.
-    pub(super) fn path_at(&self, created: UnixTime) -> PathBuf {
+    pub(crate) fn path_at(&self, created: UnixTime) -> PathBuf {
         self.path.join(format!("{}-{}", self.prefix, time_in_name(created)))
     }
 
     /// Returns the broker's backups.
-    pub(super) fn backups(&self) -> anyhow::Result<Vec<PathBuf>> {
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn backups(&self) -> Result<Vec<PathBuf>> {
         let all = backups_in(&self.path)?.into_iter();
         Ok(all.filter(|(prefix, _)| *prefix == self.prefix).map(|(_, path)| path).collect())
     }
 
     /// Returns the highest order among the broker's backups.
-    pub(super) fn last_order(&self, key: &Keys) -> anyhow::Result<Option<i64>> {
+    pub(crate) fn last_order(&self, key: &Keys) -> Result<Option<i64>> {
         let ranked = last_made_first(self.backups()?, key).into_iter().filter(|backup| backup.list.is_ok());
         Ok(ranked.map(|backup| backup.order).max())
     }
 
     /// Deletes the backups for which there are `keep` later ones, and returns them. `newest` always stays.
-    pub(super) fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize) -> anyhow::Result<Vec<PathBuf>> {
+    ///
+    /// # Errors
+    /// The directory cannot be read, or a backup cannot be deleted.
+    pub fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize, host: &dyn Host) -> Result<Vec<PathBuf>> {
         let mut kept = Kept::default();
         kept.admits(list.is_whole(), keep);
         let mut deleted = Vec::new();
@@ -90,7 +102,7 @@ impl Shelf {
             let older = match older {
                 Ok(older) => older,
                 Err(error) => {
-                    complain("warning", &format!("'{}' is neither counted nor deleted: {error:#}", path.display()));
+                    host.warn(&format!("'{}' is neither counted nor deleted: {}", path.display(), error.with_causes()));
                     continue;
                 }
             };
@@ -100,7 +112,7 @@ impl Shelf {
             }
             // The backup is renamed first, so that an interrupted deletion leaves no partial backup under a valid name.
             let removed = glocal_files::rename(&path, &self.draft()).and_then(|()| self.discard_draft());
-            removed.with_context(|| format!("the old backup '{}' cannot be deleted", path.display()))?;
+            removed.at(BackupError::Prune, &path)?;
             deleted.push(path);
         }
         Ok(deleted)
@@ -108,17 +120,18 @@ impl Shelf {
 }
 
 /// A backup with its place among those of its broker.
-pub(super) struct Ranked {
-    pub(super) path: PathBuf,
-    pub(super) list: anyhow::Result<List>,
+pub(crate) struct Ranked {
+    pub(crate) path: PathBuf,
+    pub(crate) list: Result<List>,
     order: i64,
 }
 
 /// Sorts backups by their [`List::order`]. Without one, the date counts, unless it is in the future.
-pub(super) fn last_made_first(paths: Vec<PathBuf>, key: &Keys) -> Vec<Ranked> {
+pub(crate) fn last_made_first(paths: Vec<PathBuf>, key: &Keys) -> Vec<Ranked> {
     let latest = now().0.saturating_add(BACKUP_AHEAD_SECONDS_MAX);
     let rank = |path: PathBuf| {
-        let list = File::open(path.join(LIST)).context(LIST).and_then(|file| List::read(file, key));
+        let list =
+            File::open(path.join(LIST)).at(BackupError::File, Path::new(LIST)).and_then(|file| List::read(file, key));
         let (order, date) =
             list.as_ref().map_or_else(|_| (None, date_of(&path)), |list| (list.order, Some(list.created)));
         Ranked { order: order.or(date.filter(|date| *date <= latest)).unwrap_or(i64::MIN), path, list }
@@ -160,11 +173,10 @@ impl Kept {
 }
 
 /// Returns the backups in a directory as pairs of `<region>-<broker>` and path. They are grouped by broker, the newest of each first.
-pub(super) fn backups_in(directory: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
-    let failed = || format!("'{}' cannot be read", directory.display());
+pub(crate) fn backups_in(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
     let mut backups = Vec::new();
-    for entry in directory.read_dir().with_context(failed)? {
-        let path = entry.with_context(failed)?.path();
+    for entry in directory.read_dir().at(BackupError::Read, directory)? {
+        let path = entry.at(BackupError::Read, directory)?.path();
         let prefix = path.file_name().and_then(|name| without_time(name.to_str()?)).map(str::to_owned);
         backups.extend(prefix.filter(|_| path.is_dir()).map(|prefix| (prefix, path)));
     }

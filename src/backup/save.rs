@@ -1,0 +1,179 @@
+//! Makes a backup of a running broker: its files, an export for each tenant, and the list.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use glocal_core::name::TenantId;
+use glocal_core::time::UnixTime;
+use glocal_fabric::apply::now;
+use glocal_fabric::words::counted;
+use glocal_node::ops::protocol::backup::Inventory;
+use glocal_node::ops::protocol::streams::{Exported, Keys};
+
+use crate::contents::FILES;
+use crate::error::{At as _, BackupError, Result};
+use crate::gather::{gather, resolved};
+use crate::host::{Broker, Host, Progress};
+use crate::list::{EXPORT_SUFFIX, LIST, List, Part};
+use crate::service::Service;
+use crate::shelf::Shelf;
+use crate::sink::Sink;
+use crate::source::Source;
+use crate::{as_owner, disk, marks};
+
+/// Number of attempts for a tenant's export. It can be slower than a burst of publishes, or meet another export.
+const ATTEMPTS: u32 = 3;
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// One backup.
+pub struct Job<'a> {
+    /// The broker's description of itself.
+    pub inventory: &'a Inventory,
+    /// Its `state_dir`.
+    pub state: &'a Path,
+    /// True if the broker is the service of the Debian package, whose other units are then saved, too.
+    pub is_service: bool,
+    /// Key that encrypts the backup.
+    pub key: &'a Keys,
+    /// File with that key, which the backup leaves out.
+    pub key_file: Option<&'a Path>,
+    /// Source of the exports.
+    pub broker: &'a dyn Broker,
+    /// Services of the calling program.
+    pub host: &'a dyn Host,
+}
+
+/// A backup that has gone to standard output.
+#[derive(Debug)]
+pub struct Piped {
+    /// Its list.
+    pub list: List,
+    /// True if the broker counts it only after [`crate::confirm`], because a pipe does not prove that it has arrived.
+    pub awaits_confirmation: bool,
+}
+
+impl Job<'_> {
+    /// Writes the backup into a directory with backups, and reads it again if `verifies`. Returns its list and its path.
+    ///
+    /// # Errors
+    /// The backup has failed, and the directory has no part of it under a valid name.
+    pub fn add_to(&self, shelf: &Shelf, verifies: bool) -> Result<(List, PathBuf)> {
+        let last_order = shelf.last_order(self.key)?.max(marks::last_order(self.state));
+        // The time in a backup's name has only whole seconds, so the command waits until the name is free.
+        let mut created = now();
+        while shelf.path_at(created).exists() {
+            std::thread::sleep(Duration::from_millis(100));
+            created = now();
+        }
+        let (draft, path) = (shelf.draft(), shelf.path_at(created));
+        let store = (!self.inventory.tenants.is_empty()).then_some(self.state);
+        let written = Sink::directory(draft.clone(), store).and_then(|sink| {
+            let list = self.write(sink, created, last_order)?;
+            if verifies {
+                let source = Source::open(&draft, self.key, "verifying", self.host);
+                source.and_then(|mut source| source.verify()).map_err(|error| BackupError::ReadBack(error.into()))?;
+            }
+            glocal_files::rename(&draft, &path).at(BackupError::Make, &path)?;
+            Ok(list)
+        });
+        if written.is_err() {
+            // The next backup deletes what stays.
+            let _ = shelf.discard_draft();
+        }
+        let list = written?;
+        if list.is_whole() {
+            marks::note_whole(self.state, &list, self.host);
+        }
+        if let Err(error) = disk::remember(shelf.path(), self.state) {
+            self.host.warn(&format!("the next backup cannot check that its disk is mounted: {error}"));
+        }
+        marks::note_order(self.state, &list, self.host);
+        Ok((list, path))
+    }
+
+    /// Writes the backup as one stream.
+    ///
+    /// # Errors
+    /// The backup has failed, and the stream lacks its list.
+    pub fn write_to_stdout(&self) -> Result<Piped> {
+        let last_order = marks::last_order(self.state);
+        let sink = Sink::stdout()?;
+        let is_durable = sink.is_durable();
+        let list = self.write(sink, now(), last_order)?;
+        let awaits_confirmation = list.is_whole() && !is_durable;
+        if awaits_confirmation {
+            marks::note_unconfirmed(self.state, &list, self.host);
+        } else if list.is_whole() {
+            marks::note_whole(self.state, &list, self.host);
+        }
+        marks::note_order(self.state, &list, self.host);
+        Ok(Piped { list, awaits_confirmation })
+    }
+
+    /// `last_order` is the highest [`List::order`] of the broker's earlier backups.
+    fn write(&self, mut sink: Sink, created: UnixTime, last_order: Option<i64>) -> Result<List> {
+        let Self { inventory, state, key, host, .. } = *self;
+        let progress = &*host.progress(None);
+        progress.describe(format!("saving {FILES}"));
+        // The files are read as the broker's user, because root would follow that user's symbolic links to any file.
+        let key_file = self.key_file.map(resolved);
+        let mut contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref(), host))?;
+        contents.service = self.is_service.then(|| Service::gather(host)).transpose()?;
+        let (files, ()) = sink.write(FILES, progress, |out| contents.write(out, key))?;
+        drop(contents);
+        let mut list = List {
+            broker: inventory.node.clone(),
+            fabric: inventory.fabric.clone(),
+            created: created.0,
+            order: Some(last_order.map_or(created.0, |last| created.0.max(last.saturating_add(1)))),
+            parts: vec![files],
+            lacking: Vec::new(),
+            flaws: inventory.warnings.clone(),
+        };
+        for stored in inventory.tenants.iter().filter(|stored| stored.has_rows) {
+            self.add_tenant(&stored.tenant, &mut sink, &mut list, progress)?;
+        }
+        sink.write(LIST, progress, |out| Ok(out.write_all(list.encode(key)?.as_bytes())?))?;
+        sink.finish()?;
+        progress.clear();
+        for flaw in &list.flaws {
+            host.warn(flaw);
+        }
+        Ok(list)
+    }
+
+    fn add_tenant(&self, tenant: &str, sink: &mut Sink, list: &mut List, progress: &dyn Progress) -> Result<()> {
+        let id = TenantId::parse(tenant).map_err(BackupError::other)?;
+        match self.export(sink, &id, progress) {
+            Ok((part, exported)) => {
+                list.parts.push(part);
+                if exported.damaged > 0 {
+                    progress.hide_during(&|| self.broker.warn_of_damage(&exported));
+                    let places = counted(exported.damaged, "damaged place");
+                    list.flaws.push(format!("the streams of '{tenant}' have {places}"));
+                }
+            }
+            // One tenant must not cost the others their backup.
+            Err(BackupError::Declined(reason)) => {
+                progress.hide_during(&|| self.host.warn(&format!("the streams of '{tenant}' are not saved: {reason}")));
+                list.lacking.push(tenant.to_owned());
+            }
+            Err(error) => return Err(BackupError::Export(tenant.to_owned(), error.into())),
+        }
+        Ok(())
+    }
+
+    fn export(&self, sink: &mut Sink, tenant: &TenantId, progress: &dyn Progress) -> Result<(Part, Exported)> {
+        let name = format!("{tenant}{EXPORT_SUFFIX}");
+        progress.describe(format!("saving {name}"));
+        let fill = |out: &mut dyn Write| self.broker.export(tenant, self.key, out);
+        for _ in 1..ATTEMPTS {
+            match sink.write(&name, progress, fill) {
+                Err(BackupError::Declined(_)) => std::thread::sleep(PAUSE),
+                result => return result,
+            }
+        }
+        sink.write(&name, progress, fill)
+    }
+}

@@ -1,0 +1,175 @@
+//! Enrols and renews the devices of many folders, several at a time.
+//!
+//! The failure of one device is reported, and the work goes on. It stops at a failure that all further devices would have, too.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use glocal_client::dial::Proxy;
+use glocal_enroll::api::ClientInfo;
+use glocal_enroll::device::KeyKind;
+use glocal_enroll::retry::when_ready;
+use glocal_enroll::{Applicant, Chain, Renewal, Token, renew, renew_if_needed, with_proxy};
+
+use crate::error::DeviceError;
+use crate::folder::Folder;
+use crate::requests;
+
+/// Number of calls at a time, which hides the round trips of a long link.
+const CALLS: usize = 8;
+
+/// Success for one device, with its certificate.
+#[derive(Debug)]
+pub enum Outcome {
+    /// It has got its first certificate.
+    Enrolled(Chain),
+    /// It has got a further one.
+    Renewed(Chain),
+    /// It keeps the one that it had.
+    NotDue(Chain),
+}
+
+/// Receiver of the results.
+pub trait Report {
+    /// Reason why the work has stopped.
+    type Error;
+
+    /// Takes the result for one device.
+    ///
+    /// # Errors
+    /// The result cannot be shown.
+    fn add(&mut self, folder: &Folder, result: Result<Outcome, DeviceError>) -> Result<(), Self::Error>;
+
+    /// Shows why a call to the controller is repeated.
+    fn waits(reason: &str);
+
+    /// Converts the failure that stops the work.
+    fn stops(error: DeviceError) -> Self::Error;
+}
+
+/// Reports the folders with which no device can connect, and returns the others. `clients` are those that the controller knows.
+///
+/// # Errors
+/// That of the report.
+pub fn usable<'f, R: Report>(
+    folders: &'f [Folder],
+    clients: &[ClientInfo],
+    report: &mut R,
+) -> Result<Vec<&'f Folder>, R::Error> {
+    let revoked: BTreeSet<_> =
+        clients.iter().filter(|client| client.state == "revoked").map(|client| client.name.as_str()).collect();
+    let mut usable = Vec::new();
+    for folder in folders {
+        let is_revoked = folder.chain().is_some() && revoked.contains(folder.agent());
+        match folder.fault().or(is_revoked.then_some("its certificate is revoked")) {
+            Some(fault) => report.add(folder, Err(DeviceError::Unusable(fault.to_owned())))?,
+            None => usable.push(folder),
+        }
+    }
+    Ok(usable)
+}
+
+/// Renews the devices whose keys are in their folders. Returns those of the others that need a renewal, for [`enrol_all`].
+///
+/// # Errors
+/// The failure that has stopped the work.
+pub async fn renew_all<'f, R: Report>(
+    folders: &[&'f Folder],
+    force: bool,
+    proxy: Option<&Proxy>,
+    report: &mut R,
+) -> Result<Vec<&'f Folder>, R::Error> {
+    let (with_key, keyless): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.request().is_none());
+    let (due, young) = requests::by_need(&keyless, force, proxy).await;
+    each(&with_key, async |folder| renew_one(folder, force, proxy, R::waits).await, report).await?;
+    let keep = async |folder: &Folder| folder.chain().cloned().map(Outcome::NotDue).ok_or(DeviceError::NoCertificate);
+    each(&young, keep, report).await?;
+    Ok(due)
+}
+
+/// Enrols new devices, and renews those with a request. The token must let each use choose its name.
+///
+/// # Errors
+/// The failure that has stopped the work.
+pub async fn enrol_all<R: Report>(
+    folders: &[&Folder],
+    token: &Token,
+    key_kind: Option<KeyKind>,
+    proxy: Option<&Proxy>,
+    report: &mut R,
+) -> Result<(), R::Error> {
+    let applicant = when_ready(|| Applicant::through(token.clone(), proxy), R::waits).await;
+    let applicant = applicant.map_err(|error| R::stops(error.into()))?;
+    each(folders, async |folder| certify(&applicant, folder, key_kind, R::waits).await, report).await
+}
+
+async fn renew_one(
+    folder: &Folder,
+    force: bool,
+    proxy: Option<&Proxy>,
+    tell: fn(&str),
+) -> Result<Outcome, DeviceError> {
+    let options = with_proxy(folder.options(), proxy);
+    let attempt = || async {
+        match renew_if_needed(&options).await? {
+            Renewal::NotDue(chain) if !force => Ok(Outcome::NotDue(chain)),
+            Renewal::Renewed(chain) => Ok(Outcome::Renewed(chain)),
+            // The clock of this machine says nothing about those of the device and its broker.
+            Renewal::NotDue(_) | Renewal::Waiting(_) | Renewal::NotRenewable => {
+                renew(&options).await.map(Outcome::Renewed)
+            }
+        }
+    };
+    Ok(when_ready(attempt, tell).await?)
+}
+
+async fn certify(
+    applicant: &Applicant,
+    folder: &Folder,
+    key_kind: Option<KeyKind>,
+    tell: fn(&str),
+) -> Result<Outcome, DeviceError> {
+    let (name, root) = (folder.name(), applicant.root_pem());
+    match (folder.request(), folder.chain()) {
+        (Some(request), Some(old)) => {
+            let chain = when_ready(|| applicant.renew_request(name, request, old), tell).await?;
+            folder.store_renewal(&root, &chain)?;
+            Ok(Outcome::Renewed(chain))
+        }
+        (Some(request), None) => {
+            let chain = when_ready(|| applicant.enrol_request(name, request), tell).await?;
+            folder.store(&root, None, &chain)?;
+            Ok(Outcome::Enrolled(chain))
+        }
+        (None, _) => {
+            let key = key_kind.or(folder.key_kind()).unwrap_or_default().generate()?;
+            let chain = when_ready(|| applicant.enrol_as(name, &key), tell).await?;
+            folder.store(&root, Some(&key), &chain)?;
+            Ok(Outcome::Enrolled(chain))
+        }
+    }
+}
+
+async fn each<R: Report>(
+    folders: &[&Folder],
+    work: impl AsyncFn(&Folder) -> Result<Outcome, DeviceError>,
+    report: &mut R,
+) -> Result<(), R::Error> {
+    for group in folders.chunks(CALLS) {
+        let results = join_all(group.iter().map(|folder| work(folder))).await;
+        let mut obstacle = None;
+        for (folder, result) in group.iter().zip(results) {
+            match result {
+                Err(error) if !error.is_of_one_device() => obstacle = Some(error),
+                Ok(outcome @ (Outcome::Renewed(_) | Outcome::NotDue(_))) => {
+                    report.add(folder, folder.write_forms().map(|()| outcome))?;
+                }
+                result => report.add(folder, result)?,
+            }
+        }
+        if let Some(error) = obstacle {
+            return Err(R::stops(error));
+        }
+    }
+    Ok(())
+}
