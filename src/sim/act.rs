@@ -78,11 +78,11 @@ impl World {
 
     /// Connects a client of `tenant` to one broker.
     pub(crate) fn connect_to(&mut self, node: usize, tenant: usize, superuser: bool) {
-        let Some(broker) = self.brokers.get(node).and_then(Option::as_ref) else { return };
+        let Some(broker) = self.brokers[node].as_ref() else { return };
         let number = self.next_client;
         self.next_client += 1;
         let role = if superuser { Role::Superuser } else { Role::Tenant };
-        let Some((id, name)) = self.plan.tenants.get(tenant).zip(self.plan.nodes.get(node)) else { return };
+        let (id, name) = (&self.plan.tenants[tenant], &self.plan.nodes[node]);
         let Some(principal) = client_principal(id, name, number, role) else { return };
         let session = NativeSession::new(Arc::clone(&broker.shared), principal, self.random.bits(), None);
         let echo = self.random.chance(75);
@@ -99,13 +99,13 @@ impl World {
         let Some(mut client) = self.clients.remove(&number) else { return };
         self.forget(&mut client);
         self.log_event(|| format!("client {number} goes"));
-        if let Some(broker) = self.brokers.get_mut(client.node).and_then(Option::as_mut) {
+        if let Some(broker) = self.brokers[client.node].as_mut() {
             broker.todo.push_back(Todo::Client(number, Command::CloseSession { session: client.session.id() }));
         }
     }
 
     fn forget(&mut self, client: &mut Client) {
-        let broker = self.brokers.get(client.node).and_then(Option::as_ref);
+        let broker = self.brokers[client.node].as_ref();
         if let Some(broker) = broker.filter(|_| client.held) {
             client.effects.flush(&broker.shared, self.now);
         }
@@ -255,7 +255,7 @@ impl World {
         }
         let own = view.tenant;
         let other = (own + 1 + self.random.below(self.plan.tenants.len() - 1)) % self.plan.tenants.len();
-        let Some((own_id, id)) = self.plan.tenants.get(own).zip(self.plan.tenants.get(other)) else { return };
+        let (own_id, id) = (&self.plan.tenants[own], &self.plan.tenants[other]);
         let raw = "a";
         if self.random.chance(50) {
             let name = match self.random.below(3) {
@@ -280,7 +280,7 @@ impl World {
     /// Breaks a bridge. Each end notices it after its own delay.
     pub(crate) fn cut(&mut self, edge: usize) {
         let delays = [self.random.between(1, 200), self.random.between(1, 200)];
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut).filter(|b| !b.broken) else { return };
+        let Some(bridge) = self.bridges[edge].as_mut().filter(|b| !b.broken) else { return };
         bridge.broken = true;
         let number = bridge.number;
         self.faulted = true;
@@ -293,7 +293,7 @@ impl World {
 
     /// Crashes a broker, with its sessions and its ends of bridges.
     pub(crate) fn kill(&mut self, node: usize) {
-        if self.brokers.get(node).is_none_or(Option::is_none) {
+        if self.brokers[node].is_none() {
             return;
         }
         self.faulted = true;
@@ -308,19 +308,19 @@ impl World {
             }
         }
         for edge in 0..self.bridges.len() {
-            let Some(side) = self.plan.edges.get(edge).and_then(|e| e.ends.iter().position(|n| *n == node)) else {
+            let Some(side) = self.plan.edges[edge].ends.iter().position(|n| *n == node) else {
                 continue;
             };
             if !silently {
                 self.cut(edge);
             }
-            if let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) {
+            if let Some(bridge) = self.bridges[edge].as_mut() {
                 bridge.broken = true;
                 bridge.pair(side).0.lose(Time(0));
                 bridge.pair(side).0.stage = Stage::Over;
             }
         }
-        if let Some(broker) = self.brokers.get_mut(node).and_then(Option::take) {
+        if let Some(broker) = self.brokers[node].take() {
             for link in broker.shared.links().iter() {
                 link.inbox().with(|lanes| lanes.clear(&broker.tenants));
             }
@@ -329,13 +329,11 @@ impl World {
 
     /// Opens a new bridge for an edge that has none, or only a broken one.
     pub(crate) fn dial(&mut self, edge: usize) {
-        if self.bridges.get(edge).and_then(Option::as_ref).is_some_and(|bridge| !bridge.broken) {
+        if self.bridges[edge].as_ref().is_some_and(|bridge| !bridge.broken) {
             return;
         }
-        let Some(planned) = self.plan.edges.get(edge).cloned() else { return };
-        let runs = |node: &usize| {
-            self.brokers.get(*node).is_some_and(Option::is_some) && !self.active_faults.is_frozen(*node, self.now)
-        };
+        let planned = self.plan.edges[edge].clone();
+        let runs = |node: &usize| self.brokers[*node].is_some() && !self.active_faults.is_frozen(*node, self.now);
         let alive = planned.ends.iter().all(runs) && !(0..2).any(|side| self.active_faults.is_dark(edge, side));
         if !alive {
             return;
@@ -345,15 +343,13 @@ impl World {
         self.next_bridge += 1;
         let mut up = || self.now.plus_millis(self.random.between(1, 40) as u64);
         let bridge = Bridge::new(number, &self.plan, &planned, [up(), up()]);
-        if let Some(slot) = self.bridges.get_mut(edge) {
-            *slot = Some(bridge);
-        }
+        self.bridges[edge] = Some(bridge);
     }
 
     /// Ends the startup phase of one broker.
     fn finish_one(&mut self) {
         let node = self.random.below(self.brokers.len());
-        if let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) {
+        if let Some(broker) = self.brokers[node].as_mut() {
             broker.todo.push_back(Todo::Client(0, Command::EndStartup));
         }
     }

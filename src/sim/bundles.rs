@@ -218,7 +218,7 @@ impl World {
 
     /// Offers a verified head to a broker, as a node does. Returns true if the broker accepted it.
     fn offer(&mut self, node: usize, signed: SignedHead, pieces: Vec<Piece>, complete: bool) -> bool {
-        let Some(holding) = self.holdings.get(node) else { return false };
+        let holding = &self.holdings[node];
         let standing = holding.standing(&signed.head, &signed.digest);
         let has_more = standing == Standing::Same && (complete || !pieces.is_empty());
         if standing != Standing::Newer && !has_more {
@@ -232,10 +232,8 @@ impl World {
 
     fn hold(&mut self, node: usize, next: Holding, complete: bool) -> bool {
         self.watch(node, &next, complete);
-        if let (Some(holding), Some(revision)) = (self.holdings.get_mut(node), self.revisions.get_mut(node)) {
-            *holding = next;
-            *revision += 1;
-        }
+        self.holdings[node] = next;
+        self.revisions[node] += 1;
         for edge in 0..self.edges.len() {
             self.look(edge, node);
         }
@@ -255,12 +253,12 @@ impl World {
 
     /// Opens a new bridge: both ends exchange their allowed sets.
     fn connect(&mut self, number: usize) {
-        let Some(edge) = self.edges.get(number) else { return };
+        let edge = &self.edges[number];
         let own = [0, 1].map(|side| self.own(edge, side));
-        let revisions = edge.ends.map(|node| self.revisions.get(node).copied().unwrap_or(0));
+        let revisions = edge.ends.map(|node| self.revisions[node]);
         let name = edge.name.clone();
         let now = self.now;
-        let Some(edge) = self.edges.get_mut(number) else { return };
+        let edge = &mut self.edges[number];
         let [first, second] = own;
         let macs = |set: &[(TenantKey, Mac)]| {
             let mut peer = PeerSet::default();
@@ -286,19 +284,16 @@ impl World {
 
     /// Updates one end of an edge after a change at its broker.
     fn look(&mut self, number: usize, node: usize) {
-        let Some(edge) = self.edges.get(number) else { return };
+        let edge = &self.edges[number];
         let Some(side) = edge.ends.iter().position(|end| *end == node) else { return };
         let own = self.own(edge, side);
-        let (Some(holding), revision) = (self.holdings.get(node), self.revisions.get(node).copied().unwrap_or(0))
-        else {
-            return;
-        };
+        let (holding, revision) = (&self.holdings[node], self.revisions[node]);
         let bundle = (holding.signed().head.epoch, holding.signed().head.version);
         let tenants = &self.tenants;
         let now = self.now;
         let random = &mut self.random;
-        let Some(edge) = self.edges.get_mut(number) else { return };
-        let configured = edge.configured.get(side).cloned().unwrap_or_default();
+        let edge = &mut self.edges[number];
+        let configured = edge.configured[side].clone();
         let (end, other) = pair(&mut edge.bridge, side);
         let frames = end.allowance.change(own, bundle, revision);
         if !frames.is_empty() {
@@ -343,7 +338,7 @@ impl World {
         let side = self.random.below(2);
         let now = self.now;
         let delay = self.random.between(1, LONGEST_WAY_MS);
-        let Some(edge) = self.edges.get_mut(number) else { return };
+        let edge = &mut self.edges[number];
         let (end, other) = pair(&mut edge.bridge, side);
         let may: Vec<_> = end.sends.iter().collect();
         if let Some(tenant) = self.random.pick(&may) {
@@ -373,7 +368,7 @@ impl World {
                 BundlePart { digest: piece.digest, total, offset: 0, bytes: piece.bytes.to_vec() }.into()
             }
         };
-        let Some(edge) = self.edges.get_mut(number) else { return Ok(()) };
+        let edge = &mut self.edges[number];
         let node = edge.node(side);
         let before = self.holdings.get(node).map(|holding| holding.signed().digest);
         let forged = matches!(&control, Control::BundleNotice(_));
@@ -411,7 +406,7 @@ impl World {
 
     fn due(&mut self, number: usize, side: usize) -> Option<Control> {
         let now = self.now;
-        let end = self.edges.get_mut(number)?.bridge.get_mut(side)?;
+        let end = &mut self.edges[number].bridge[side];
         end.control.front().filter(|(time, _)| *time <= now)?;
         end.control.pop_front().map(|(_, control)| control)
     }
@@ -419,9 +414,9 @@ impl World {
     /// Sends the pending bundle frames of one end.
     fn say(&mut self, number: usize, side: usize) -> Result<(), Violation> {
         loop {
-            let Some(edge) = self.edges.get_mut(number) else { return Ok(()) };
-            let Some(holding) = self.holdings.get(edge.node(side)) else { return Ok(()) };
-            let configured = edge.configured.get(side).cloned().unwrap_or_default();
+            let edge = &mut self.edges[number];
+            let holding = &self.holdings[edge.node(side)];
+            let configured = edge.configured[side].clone();
             let tenants = &self.tenants;
             let (end, other) = pair(&mut edge.bridge, side);
             let Some(control) = end.gossip.next(holding, |tenant| allows(tenants, &configured, tenant)) else {
@@ -443,9 +438,9 @@ impl World {
     /// Processes a frame at one end, as a node does.
     fn take(&mut self, number: usize, side: usize, control: Control) -> Result<(), Violation> {
         let now = self.now;
-        let node = self.edges.get(number).map_or(0, |edge| edge.node(side));
-        let Some(holding) = self.holdings.get(node).cloned() else { return Ok(()) };
-        let Some(edge) = self.edges.get_mut(number) else { return Ok(()) };
+        let node = self.edges[number].node(side);
+        let holding = self.holdings[node].clone();
+        let edge = &mut self.edges[number];
         let (end, other) = pair(&mut edge.bridge, side);
         let mut arrival = None;
         match control {
@@ -485,7 +480,7 @@ impl World {
 
     /// Processes a received head or section. A head is verified first.
     fn arrive(&mut self, number: usize, side: usize, asked: [u8; 32], is_head: bool, bytes: Bytes) {
-        let Some(edge) = self.edges.get_mut(number) else { return };
+        let edge = &mut self.edges[number];
         let node = edge.node(side);
         if is_head {
             let verified = Envelope::decode(&bytes)
@@ -498,35 +493,31 @@ impl World {
                 let certificate = Bytes::from(envelope.bundle_key_cert);
                 Some(SignedHead { head, digest: asked, bytes, signature, certificate })
             });
-            if !signed.is_some_and(|signed| self.offer(node, signed, Vec::new(), false))
-                && let Some(end) = self.edges.get_mut(number).and_then(|edge| edge.bridge.get_mut(side))
-            {
-                end.gossip.reject(asked, self.now);
+            if !signed.is_some_and(|signed| self.offer(node, signed, Vec::new(), false)) {
+                self.edges[number].bridge[side].gossip.reject(asked, self.now);
             }
             return;
         }
         let Ok(section) = decode_section(&bytes) else { return };
         let piece = Piece { section: Arc::new(section), digest: digest(&bytes), bytes };
-        let configured = edge.configured.get(side).cloned().unwrap_or_default();
+        let configured = edge.configured[side].clone();
         let may = allows(&self.tenants, &configured, &piece.section.tenant);
-        let Some(holding) = self.holdings.get(node) else { return };
+        let holding = &self.holdings[node];
         if piece.digest != asked {
             return;
         }
         if !holding.admits(&piece, &edge.name, may) {
-            if let Some(end) = self.edges.get_mut(number).and_then(|edge| edge.bridge.get_mut(side)) {
-                end.gossip.decline(asked);
-            }
+            self.edges[number].bridge[side].gossip.decline(asked);
         } else if let Ok(next) = holding.with([piece]) {
             self.hold(node, next, false);
         }
     }
 
     fn take_tokens(&mut self, number: usize, side: usize) -> Result<(), Violation> {
-        let Some(edge) = self.edges.get(number) else { return Ok(()) };
+        let edge = &self.edges[number];
         let own: BTreeSet<TenantKey> = self.own(edge, side).into_iter().map(|(key, _)| key).collect();
         let now = self.now;
-        let Some(end) = self.edges.get_mut(number).and_then(|edge| edge.bridge.get_mut(side)) else { return Ok(()) };
+        let end = &mut self.edges[number].bridge[side];
         let (due, later): (VecDeque<_>, VecDeque<_>) = end.tokens.drain(..).partition(|(at, ..)| *at <= now);
         end.tokens = later;
         for (_, sent, tenant) in due {

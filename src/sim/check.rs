@@ -129,7 +129,7 @@ impl World {
     fn check_roots(&self) -> Result<(), Violation> {
         for (number, edge) in self.plan.edges.iter().enumerate() {
             let root = |node: usize| {
-                let broker = self.brokers.get(node)?.as_ref()?;
+                let broker = self.brokers[node].as_ref()?;
                 Some(broker.driver.control().presence_root(broker.key(number)?))
             };
             let [a, b] = edge.ends;
@@ -177,7 +177,7 @@ impl World {
 
     /// Checks that a broker knows which other brokers have observers of all tenants.
     fn check_observers(&self, node: usize) -> Result<(), Violation> {
-        let Some(broker) = self.brokers.get(node).and_then(Option::as_ref) else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let observes = |far: usize| {
             let here = self.oracle.clients.values().filter(|v| v.alive && v.node == far);
             here.flat_map(|v| v.subs.values()).any(|s| !s.ended && s.tenant.is_none())
@@ -201,7 +201,7 @@ impl World {
     }
 
     fn check_table(&self, node: usize, tenant: usize) -> Result<(), Violation> {
-        let Some(broker) = self.brokers.get(node).and_then(Option::as_ref) else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let Some(held) = self.plan.tenants.get(tenant).and_then(|id| broker.tenants.by_id(id.as_str())) else {
             return Ok(());
         };
@@ -262,7 +262,7 @@ impl World {
         let number = |index: &BrokerIndex| usize::try_from(index.0).unwrap_or(usize::MAX);
         let reached: BTreeSet<usize> = found.edges.iter().flat_map(|e| e.brokers.iter().map(number)).collect();
         let place = format!("node {node}, tenant {tenant}, {}.{name}", class.as_str());
-        let control = self.brokers.get(node).and_then(Option::as_ref).map(|broker| broker.driver.control());
+        let control = self.brokers[node].as_ref().map(|broker| broker.driver.control());
         if let Some(control) = control.filter(|control| !control.interest().is_following(held.key())) {
             // A broker without a publisher knows no remote filters, so it routes to every broker with a subscriber of the tenant.
             let present: BTreeSet<usize> = control.present(held.key()).iter().map(number).collect();
@@ -284,7 +284,7 @@ impl World {
     }
 
     fn check_bounds(&self, node: usize) -> Result<(), Violation> {
-        let Some(broker) = self.brokers.get(node).and_then(Option::as_ref) else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let subscriptions: usize = self
             .oracle
             .clients

@@ -23,7 +23,7 @@ impl World {
         let runs = |node: &usize| !self.active_faults.is_frozen(*node, self.now);
         let running: Vec<usize> = (0..self.brokers.len()).filter(runs).collect();
         for node in running {
-            if let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) {
+            if let Some(broker) = self.brokers[node].as_mut() {
                 broker.driver.tick(self.now, self.now.as_millis());
                 broker.driver.commit(self.now);
             }
@@ -33,9 +33,9 @@ impl World {
     /// Sends the pending control frames of one end.
     pub(crate) fn write_control(&mut self, edge: usize, side: usize) {
         let delay = self.delay(edge);
-        let Some(node) = self.plan.edges.get(edge).and_then(|e| e.ends.get(side)) else { return };
-        let Some(broker) = self.brokers.get(*node).and_then(Option::as_ref) else { return };
-        let Some((link, bridge)) = broker.link(edge).zip(self.bridges.get_mut(edge).and_then(Option::as_mut)) else {
+        let node = self.plan.edges[edge].ends[side];
+        let Some(broker) = self.brokers[node].as_ref() else { return };
+        let Some((link, bridge)) = broker.link(edge).zip(self.bridges[edge].as_mut()) else {
             return;
         };
         let broken = bridge.broken;
@@ -53,7 +53,7 @@ impl World {
 
     /// Processes control frames that have arrived at one end. Fails if a frame is invalid.
     pub(crate) fn read_control(&mut self, edge: usize, side: usize) -> Result<(), Violation> {
-        let Some(node) = self.plan.edges.get(edge).and_then(|e| e.ends.get(side)).copied() else { return Ok(()) };
+        let node = self.plan.edges[edge].ends[side];
         while let Some(frame) = self.next_control(edge, side) {
             if frame.is_empty() {
                 continue;
@@ -62,7 +62,7 @@ impl World {
             let message = link_message(&frame);
             let message = message.ok_or_else(|| Violation(format!("node {node} cannot read {frame:?}")))?;
             self.record(&message);
-            let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return Ok(()) };
+            let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
             if let Some(key) = broker.key(edge) {
                 broker.todo.push_back(Todo::Reader(Command::LinkState { edge: key, message }));
             }
@@ -72,7 +72,7 @@ impl World {
 
     /// Returns the next control frame that has arrived at one end.
     fn next_control(&mut self, edge: usize, side: usize) -> Option<Bytes> {
-        let end = self.bridges.get_mut(edge)?.as_mut()?.pair(side).0;
+        let end = self.bridges[edge].as_mut()?.pair(side).0;
         if end.stage != Stage::Up || end.control.front().is_none_or(|(time, _)| *time > self.now) {
             return None;
         }

@@ -145,9 +145,7 @@ impl Mesh {
     /// # Errors
     /// Fails if brokers do not learn the correct state.
     pub fn kill(&mut self, node: usize) -> Result<Cost, Violation> {
-        if let Some(slot) = self.nodes.get_mut(node) {
-            *slot = None;
-        }
+        self.nodes[node] = None;
         self.now += SILENT_MS_MIN;
         let of = |(edge, ends): (usize, &Ends)| ends.contains(&node).then_some(edge);
         let edges: Vec<usize> = self.edges.iter().enumerate().filter_map(of).collect();
@@ -156,13 +154,10 @@ impl Mesh {
     }
 
     fn set(&mut self, edge: usize, up: bool) {
-        let Some((ends, state)) = self.edges.get(edge).copied().zip(self.up.get_mut(edge)) else { return };
-        *state = up;
-        if let Some(queues) = self.queues.get_mut(edge) {
-            *queues = Default::default();
-        }
-        for node in ends {
-            let Some(Some(broker)) = self.nodes.get_mut(node) else { continue };
+        self.up[edge] = up;
+        self.queues[edge] = Default::default();
+        for node in self.edges[edge] {
+            let Some(broker) = &mut self.nodes[node] else { continue };
             let Some(key) = key_of(&broker.edges, edge) else { continue };
             if up {
                 let carries = |tenant: &u32| {
@@ -205,9 +200,9 @@ impl Mesh {
 
     /// Processes messages that have arrived at one end of an edge. Returns the broker at this end.
     fn arrive(&mut self, edge: usize, side: usize) -> Result<Option<usize>, Violation> {
-        let Some(node) = self.edges.get(edge).and_then(|ends| ends.get(side)).copied() else { return Ok(None) };
-        let Some(queue) = self.queues.get_mut(edge).and_then(|sides| sides.get_mut(side)) else { return Ok(None) };
-        let Some(Some(broker)) = self.nodes.get_mut(node) else { return Ok(None) };
+        let node = self.edges[edge][side];
+        let queue = &mut self.queues[edge][side];
+        let Some(broker) = &mut self.nodes[node] else { return Ok(None) };
         let Some(key) = key_of(&broker.edges, edge) else { return Ok(None) };
         while queue.front().is_some_and(|(time, _)| *time <= self.now) {
             let Some((_, message)) = queue.pop_front() else { break };
@@ -219,19 +214,18 @@ impl Mesh {
 
     /// Publishes a broker's routes and sends new link state to its neighbours.
     fn send(&mut self, node: usize, routing: bool) {
-        let Some(Some(broker)) = self.nodes.get_mut(node) else { return };
+        let Some(broker) = &mut self.nodes[node] else { return };
         if routing {
             drop(broker.control.commit());
             self.cost.commits += 1;
         }
         for (number, edge) in (0u32..).zip(&broker.edges) {
             let key = EdgeKey(number);
-            let Some(side) = self.edges.get(*edge).and_then(|ends| ends.iter().position(|end| *end != node)) else {
+            let Some(side) = self.edges[*edge].iter().position(|end| *end != node) else {
                 continue;
             };
-            let Some((delay, queues)) = self.delays.get(*edge).zip(self.queues.get_mut(*edge)) else { continue };
-            let Some(queue) = queues.get_mut(side) else { continue };
-            let arrival = self.now + delay;
+            let queue = &mut self.queues[*edge][side];
+            let arrival = self.now + self.delays[*edge];
             while broker.control.topology().is_waiting(key) {
                 for message in broker.control.topology_mut().take(key, LINK_RECORDS_AT_ONCE) {
                     let is_state = matches!(message, LinkMessage::Record(LinkRecord::State { .. }));

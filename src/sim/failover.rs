@@ -110,7 +110,7 @@ impl World {
         let mut way = Vec::new();
         let mut node = from;
         while node != to && way.len() < self.brokers.len() {
-            let broker = self.brokers.get(node)?.as_ref()?;
+            let broker = self.brokers[node].as_ref()?;
             let table = broker.tenants.by_id(self.plan.tenants.get(tenant)?.as_str())?.table();
             let hop = table.routes().hop(BrokerIndex(u32::try_from(to).ok()?))?;
             let edge = *broker.edges.get(usize::try_from(hop.edge.key().0).ok()?)?;

@@ -47,14 +47,14 @@ impl World {
     pub(crate) fn forge(&mut self) -> Result<(), Violation> {
         let edge = self.random.below(self.bridges.len());
         let side = self.random.below(2);
-        let Some([a, b]) = self.plan.edges.get(edge).map(|planned| planned.ends) else { return Ok(()) };
+        let [a, b] = self.plan.edges[edge].ends;
         let [victim, node] = if side == 0 { [a, b] } else { [b, a] };
-        let up = self.bridges.get_mut(edge).and_then(Option::as_mut).map(|b| b.pair(side).0.stage) == Some(Stage::Up);
+        let up = self.bridges[edge].as_mut().map(|b| b.pair(side).0.stage) == Some(Stage::Up);
         let liar = Liar { node, victim };
         let lie = if self.random.chance(20) { self.old(liar) } else { self.fresh(liar) };
         let Some(lie) = lie.filter(|_| up) else { return Ok(()) };
         self.stats.lies += 1;
-        let Some(broker) = self.brokers.get_mut(victim).and_then(Option::as_mut) else { return Ok(()) };
+        let Some(broker) = self.brokers[victim].as_mut() else { return Ok(()) };
         let Some(key) = broker.key(edge) else { return Ok(()) };
         let before = beliefs(broker);
         let text = format!("{lie:?}");
@@ -73,7 +73,7 @@ impl World {
     /// Returns a recorded message that is old for the victim.
     fn old(&mut self, liar: Liar) -> Option<LinkMessage> {
         let message = self.random.pick(&self.recorded).cloned()?;
-        let broker = self.brokers.get(liar.victim)?.as_ref()?;
+        let broker = self.brokers[liar.victim].as_ref()?;
         let topology = broker.driver.control().topology();
         let is_old = match &message {
             LinkMessage::Record(LinkRecord::Key(key)) => {

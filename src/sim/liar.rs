@@ -23,8 +23,8 @@ impl World {
     pub(crate) fn lie(&mut self) -> Result<(), Violation> {
         let edge = self.random.below(self.bridges.len());
         let side = self.random.below(2);
-        let Some(planned) = self.plan.edges.get(edge).cloned() else { return Ok(()) };
-        let up = self.bridges.get_mut(edge).and_then(Option::as_mut).map(|b| b.pair(side).0.stage) == Some(Stage::Up);
+        let planned = self.plan.edges[edge].clone();
+        let up = self.bridges[edge].as_mut().map(|b| b.pair(side).0.stage) == Some(Stage::Up);
         let Some(victim) = planned.ends.get(side).copied().filter(|_| up) else { return Ok(()) };
         let [a, b] = planned.ends;
         let peer = if side == 0 { b } else { a };
@@ -42,7 +42,7 @@ impl World {
             }
         };
         self.stats.lies += 1;
-        let Some((bytes, broker)) = bytes.zip(self.brokers.get_mut(victim).and_then(Option::as_mut)) else {
+        let Some((bytes, broker)) = bytes.zip(self.brokers[victim].as_mut()) else {
             return Ok(());
         };
         let Some(incoming) = broker.link(edge).and_then(|link| incoming(&broker.shared, &link)) else { return Ok(()) };

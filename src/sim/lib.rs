@@ -5,6 +5,10 @@
 //! all random decisions, so the same seed always gives the same run, to the last byte. The oracle knows the plan and the requests of
 //! clients, but not the engine's state. It decides which clients may receive a message, and after a rest, which must have received it. It
 //! also checks the bytes on the wire with a parser of its own. TLS, QUIC, certificates and real threads are not covered.
+#![allow(
+    clippy::indexing_slicing,
+    reason = "the simulator makes its own indexes, so a wrong one is its bug, and must panic"
+)]
 
 mod act;
 mod bridge;

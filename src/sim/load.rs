@@ -142,7 +142,7 @@ impl World {
         let tenant = self.tenant();
         let target = self.target();
         let now = self.net.now;
-        let Some(site) = self.net.sites.get_mut(target) else { return Ok(()) };
+        let site = &mut self.net.sites[target];
         let mut handle = None;
         for number in 0..self.shape.subscriptions {
             let sid = u32::try_from(number % OF_EACH).unwrap_or(0);
@@ -186,7 +186,7 @@ impl World {
     /// Publishes all batches once, so that the publisher's broker knows its subscribers, and then checks the delivery of one
     /// more.
     fn warm_up(&mut self, pair: usize) -> Result<(), Violation> {
-        let Some((publisher, input)) = self.publishers.get_mut(pair) else { return Ok(()) };
+        let (publisher, input) = &mut self.publishers[pair];
         let handle = self.subscribers.get(pair).and_then(Peer::handle);
         for bytes in &*input {
             self.net.feed(publisher, 0, bytes)?;
@@ -246,7 +246,7 @@ impl World {
 
     fn publish(&mut self, pair: usize, input: &Bytes) -> Result<(), Violation> {
         let now = self.net.now;
-        let Some((publisher, _)) = self.publishers.get_mut(pair) else { return Ok(()) };
+        let (publisher, _) = &mut self.publishers[pair];
         let Some(site) = self.net.sites.first() else { return Ok(()) };
         let mut rest = input.as_ref();
         loop {

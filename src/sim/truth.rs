@@ -56,7 +56,7 @@ impl World {
     /// Checks the routes of one broker for one tenant: each has the cost of the cheapest path, and its first edge is on such a
     /// path.
     pub(crate) fn check_routes(&self, node: usize, tenant: usize) -> Result<(), Violation> {
-        let Some(broker) = self.brokers.get(node).and_then(Option::as_ref) else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let Some(held) = self.plan.tenants.get(tenant).and_then(|id| broker.tenants.by_id(id.as_str())) else {
             return Ok(());
         };

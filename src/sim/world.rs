@@ -130,20 +130,16 @@ impl World {
 
     /// Restarts a crashed broker with a new incarnation.
     pub(crate) fn restart(&mut self, node: usize) -> Result<(), Violation> {
-        if self.brokers.get(node).is_none_or(Option::is_some) {
+        if self.brokers[node].is_some() {
             return Ok(());
         }
-        let incarnation = self.incarnations.get_mut(node).map_or(0, |incarnation| {
-            *incarnation += 1;
-            *incarnation
-        });
+        self.incarnations[node] += 1;
+        let incarnation = self.incarnations[node];
         self.log_event(|| format!("node {node} starts as incarnation {incarnation}"));
         let broker = Broker::start(&self.plan, node, incarnation)?;
         self.counters.push(Arc::clone(&broker.tenants));
         self.links.push(broker.shared.links().to_vec());
-        if let Some(slot) = self.brokers.get_mut(node) {
-            *slot = Some(broker);
-        }
+        self.brokers[node] = Some(broker);
         Ok(())
     }
 
@@ -189,7 +185,7 @@ impl World {
 
     /// Counts messages that were dropped from a session's lanes, by the tenant of the message. `own` is the session's tenant.
     pub(crate) fn lose(&mut self, node: usize, own: usize, drops: &Drops) {
-        let tenants = self.brokers.get(node).and_then(Option::as_ref).map(|broker| broker.shared.tenants());
+        let tenants = self.brokers[node].as_ref().map(|broker| broker.shared.tenants());
         for drop in drops.iter() {
             let of = drop.tenant.and_then(|key| tenants.as_ref()?.by_key(key));
             let number =
@@ -201,7 +197,7 @@ impl World {
     /// Lets the session of a client process its input, unless it must wait.
     fn serve(&mut self, number: u32, hurry: bool) -> Result<(), Violation> {
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
-        let Some(broker) = self.brokers.get_mut(client.node).and_then(Option::as_mut) else { return Ok(()) };
+        let Some(broker) = self.brokers[client.node].as_mut() else { return Ok(()) };
         if std::mem::take(&mut client.held) {
             client.effects.flush(&broker.shared, self.now);
         }
@@ -316,7 +312,7 @@ impl World {
 
     /// Runs up to `most` commands in the control half of a broker.
     fn drive(&mut self, node: usize, most: usize) -> Result<(), Violation> {
-        let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
         let mut done = Vec::new();
         let mut up = Vec::new();
         let mut commands = Vec::new();
@@ -361,9 +357,7 @@ impl World {
                 }
                 Todo::Down(edge, side, bridge, command) => {
                     broker.driver.apply(command);
-                    if let Some(bridge) =
-                        self.bridges.get_mut(edge).and_then(Option::as_mut).filter(|b| b.number == bridge)
-                    {
+                    if let Some(bridge) = self.bridges[edge].as_mut().filter(|b| b.number == bridge) {
                         bridge.pair(side).0.stage = Stage::Over;
                     }
                 }
@@ -385,7 +379,7 @@ impl World {
 
     /// Retransmits messages of a broker that are due.
     fn retransmit(&mut self, node: usize) {
-        let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return };
+        let Some(broker) = self.brokers[node].as_mut() else { return };
         let mut batch = Batch::default();
         while reliable::tick(&broker.shared, self.now, &mut batch) {}
         reliable::flush(&mut batch, &broker.shared, self.now);
@@ -395,8 +389,8 @@ impl World {
     /// Opens one end of a bridge, after its control half has processed the new state.
     fn opened(&mut self, node: usize, edge: usize, side: usize, number: u64, lists: u32) {
         let ready = self.now.plus_micros(self.delay(edge));
-        let Some(broker) = self.brokers.get(node).and_then(Option::as_ref) else { return };
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut).filter(|b| b.number == number) else {
+        let Some(broker) = self.brokers[node].as_ref() else { return };
+        let Some(bridge) = self.bridges[edge].as_mut().filter(|b| b.number == number) else {
             return;
         };
         let (end, other) = bridge.pair(side);
@@ -413,7 +407,7 @@ impl World {
 
     fn move_bridge(&mut self, edge: usize, hurry: bool) -> Result<(), Violation> {
         for side in 0..2 {
-            let node = self.plan.edges.get(edge).and_then(|e| e.ends.get(side)).copied().unwrap_or(0);
+            let node = self.plan.edges[edge].ends[side];
             if self.active_faults.is_frozen(node, self.now) {
                 continue;
             }
@@ -427,7 +421,7 @@ impl World {
             }
         }
         let over = |bridge: &Bridge| bridge.ends.iter().all(|end| end.stage == Stage::Over);
-        if self.bridges.get(edge).and_then(Option::as_ref).is_some_and(over) {
+        if self.bridges[edge].as_ref().is_some_and(over) {
             self.remove_bridge(edge);
         }
         Ok(())
@@ -435,7 +429,7 @@ impl World {
 
     /// Removes a bridge and counts the messages that it lost.
     pub(crate) fn remove_bridge(&mut self, edge: usize) {
-        if let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::take) {
+        if let Some(bridge) = self.bridges[edge].take() {
             for (key, count) in bridge.lost() {
                 *self.lost.entry(key).or_default() += count;
             }
@@ -446,14 +440,14 @@ impl World {
     fn advance_end(&mut self, edge: usize, side: usize) -> Result<(), Violation> {
         let now = self.now;
         let dark = self.active_faults.is_dark(edge, side);
-        let Some(planned) = self.plan.edges.get(edge) else { return Ok(()) };
+        let planned = &self.plan.edges[edge];
         let [a, b] = planned.ends;
         let [node, peer] = if side == 0 { [a, b] } else { [b, a] };
-        let incarnation = self.incarnations.get(peer).copied().unwrap_or(0);
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return Ok(()) };
+        let incarnation = self.incarnations[peer];
+        let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
         let number = bridge.number;
         let end = bridge.pair(side).0;
-        let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
         let Some(key) = broker.key(edge) else { return Ok(()) };
         match end.stage {
             Stage::Opening(time) if time <= now && !dark => {
@@ -479,10 +473,9 @@ impl World {
     fn write(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
         let delay = self.delay(edge);
-        let Some(planned) = self.plan.edges.get(edge) else { return Ok(()) };
-        let Some(node) = planned.ends.get(side) else { return Ok(()) };
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return Ok(()) };
-        let Some(broker) = self.brokers.get(*node).and_then(Option::as_ref) else { return Ok(()) };
+        let node = self.plan.edges[edge].ends[side];
+        let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let Some(link) = broker.link(edge) else { return Ok(()) };
         let end = bridge.pair(side).0;
         if !matches!(end.stage, Stage::Up | Stage::Losing(_)) || end.readers.is_empty() {
@@ -499,9 +492,9 @@ impl World {
     }
 
     fn read(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
-        let Some(node) = self.plan.edges.get(edge).and_then(|e| e.ends.get(side)).copied() else { return Ok(()) };
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return Ok(()) };
-        let Some(broker) = self.brokers.get_mut(node).and_then(Option::as_mut) else { return Ok(()) };
+        let node = self.plan.edges[edge].ends[side];
+        let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
+        let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
         let number = bridge.number;
         let end = bridge.pair(side).0;
         if end.stage != Stage::Up {

@@ -37,18 +37,14 @@ impl World {
 
     /// Removes a tenant from one end's configuration of an edge, or adds it.
     fn toggle(&mut self, number: usize, side: usize, tenant: usize) {
-        let Some(edge) = self.edges.get_mut(number) else { return };
+        let edge = &mut self.edges[number];
         let node = edge.node(side);
-        let Some(set) = edge.configured.get_mut(side) else { return };
+        let set = &mut edge.configured[side];
         if !set.remove(&tenant) {
             set.insert(tenant);
         }
-        if let Some(end) = edge.bridge.get_mut(side) {
-            end.gossip.reconsider();
-        }
-        if let Some(revision) = self.revisions.get_mut(node) {
-            *revision += 1;
-        }
+        edge.bridge[side].gossip.reconsider();
+        self.revisions[node] += 1;
         for edge in 0..self.edges.len() {
             self.look(edge, node);
         }

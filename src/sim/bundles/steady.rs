@@ -35,7 +35,7 @@ impl World {
 
     /// Checks the bundle that a broker is about to use. `complete` is true if it comes from the broker's own file.
     pub(super) fn watch(&mut self, node: usize, next: &Holding, complete: bool) {
-        let (now, Some(held)) = (self.date().0, self.holdings.get(node)) else { return };
+        let (now, held) = (self.date().0, &self.holdings[node]);
         for (number, tenant) in self.tenants.iter().enumerate() {
             let before = held.bundle().section(tenant.as_str()).is_some();
             let digest = next.bundle().section_digest(tenant.as_str());

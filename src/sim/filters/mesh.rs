@@ -113,7 +113,7 @@ impl Mesh {
         let mut filters = 0;
         for tenant in 0..self.tenants {
             for node in self.origins(tenant) {
-                let Some(site) = self.sites.get_mut(node) else { continue };
+                let site = &mut self.sites[node];
                 let Some(handle) = site.session(tenant) else { continue };
                 for (sid, number) in (0u32..).zip(0..of_each) {
                     site.subscribe(&handle, sid, filters + number, self.now)?;
@@ -140,7 +140,7 @@ impl Mesh {
 
     fn publish_from(&mut self, node: usize, tenants: usize) {
         let now = self.now;
-        let Some(site) = self.sites.get_mut(node) else { return };
+        let site = &mut self.sites[node];
         for number in 0..tenants {
             let Some((handle, tenant)) = site.session(number).zip(site.tenant(number)) else { continue };
             site.driver.apply(Command::PublishFrom { session: handle.id(), tenant: tenant.key() });
@@ -185,7 +185,7 @@ impl Mesh {
         }
         let touched = self.wires.read(&mut self.sites, self.now)?;
         for node in &touched {
-            let Some(site) = self.sites.get_mut(*node) else { continue };
+            let site = &mut self.sites[*node];
             site.commit(self.now);
             self.wires.write(site, *node, self.now);
         }

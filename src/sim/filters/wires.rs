@@ -56,7 +56,7 @@ impl Wires {
         }
         for (number, ends) in edges.iter().enumerate() {
             for node in ends {
-                let Some(site) = sites.get_mut(*node) else { continue };
+                let site = &mut sites[*node];
                 let effective = site.shared.tenants().iter().map(|tenant| tenant.key()).collect();
                 let Some(edge) = site.key(number) else { continue };
                 site.driver.apply(Command::EdgeUp { edge, effective, peer_incarnation: 1 });
@@ -92,7 +92,7 @@ impl Wires {
     /// Sends all pending frames of a broker to its neighbours.
     pub(crate) fn write(&mut self, site: &Site, node: usize, now: Time) {
         for edge in &site.edges {
-            let Some((ends, delay)) = self.bridges.get_mut(*edge) else { continue };
+            let (ends, delay) = &mut self.bridges[*edge];
             let arrival = now.plus_millis(*delay);
             let Some(side) = ends.iter().position(|end| end.node == node) else { continue };
             let Some(link) = site.key(*edge).and_then(|key| site.shared.link(key)) else { continue };
@@ -134,8 +134,8 @@ impl Wires {
             && time <= now
         {
             self.due.pop();
-            let Some(end) = self.bridges.get_mut(edge).and_then(|(ends, _)| ends.get_mut(side)) else { continue };
-            let Some(site) = sites.get_mut(end.node) else { continue };
+            let end = &mut self.bridges[edge].0[side];
+            let site = &mut sites[end.node];
             hear(end, site, edge, now)?;
             for (reader, coming) in end.readers.iter_mut().zip(&mut end.coming) {
                 let mut arrivals = Arrivals::default();

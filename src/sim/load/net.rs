@@ -114,7 +114,7 @@ impl Net {
         while let Some(next) = self.wires.next() {
             self.now = self.now.max(next);
             for node in self.wires.read(&mut self.sites, self.now)? {
-                let Some(site) = self.sites.get_mut(node) else { continue };
+                let site = &mut self.sites[node];
                 site.commit(self.now);
                 self.wires.write(site, node, self.now);
             }

@@ -39,12 +39,12 @@ impl ActiveFaults {
 
     /// Returns true if nothing arrives at one end of an edge.
     pub(crate) fn is_dark(&self, edge: usize, side: usize) -> bool {
-        self.dark.get(edge).and_then(|sides| sides.get(side)).copied().unwrap_or(false)
+        self.dark[edge][side]
     }
 
     /// Returns true if a broker is frozen.
     pub(crate) fn is_frozen(&self, node: usize, now: Time) -> bool {
-        self.frozen.get(node).is_some_and(|until| now < *until)
+        now < self.frozen[node]
     }
 }
 
@@ -75,9 +75,7 @@ impl World {
     pub(crate) fn silence_edge(&mut self, edge: usize, sides: [bool; 2]) {
         self.faulted = true;
         self.stats.silences += 1;
-        if let Some(dark) = self.active_faults.dark.get_mut(edge) {
-            *dark = sides;
-        }
+        self.active_faults.dark[edge] = sides;
         self.log_event(|| format!("edge {edge} falls silent towards its ends: {sides:?}"));
     }
 
@@ -97,22 +95,19 @@ impl World {
     pub(crate) fn freeze(&mut self, node: usize, until: Time) {
         self.faulted = true;
         self.stats.silences += 1;
-        if let Some(frozen) = self.active_faults.frozen.get_mut(node) {
-            *frozen = until;
-        }
+        self.active_faults.frozen[node] = until;
         self.log_event(|| format!("node {node} stands still until {:.3} ms", until.0 as f64 / 1000.0));
     }
 
     /// Ends the silence of an edge.
     pub(crate) fn restore_edge(&mut self, edge: usize) {
-        let Some(dark) = self.active_faults.dark.get_mut(edge) else { return };
-        if std::mem::take(dark) == [false; 2] {
+        if std::mem::take(&mut self.active_faults.dark[edge]) == [false; 2] {
             return;
         }
         self.log_event(|| format!("edge {edge} is heard again"));
         let soon = self.now.plus_millis(self.random.between(1, 200) as u64);
         // If one end closed the bridge during the silence, the other end now notices it.
-        for end in self.bridges.get_mut(edge).into_iter().flatten().filter(|b| b.broken).flat_map(|b| &mut b.ends) {
+        for end in self.bridges[edge].iter_mut().filter(|b| b.broken).flat_map(|b| &mut b.ends) {
             end.lose(soon);
         }
     }
@@ -128,7 +123,7 @@ impl World {
         let hears = !self.active_faults.is_dark(edge, 1 - side);
         let soon = self.now.plus_millis(self.random.between(1, 50) as u64);
         let now = self.now;
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return };
+        let Some(bridge) = self.bridges[edge].as_mut() else { return };
         bridge.broken = true;
         self.faulted = true;
         let number = bridge.number;
@@ -144,8 +139,8 @@ impl World {
     pub(crate) fn watch(&mut self, edge: usize, side: usize) {
         let now = self.now;
         let delay = self.delay(edge);
-        let rtt_micros = self.plan.edges.get(edge).map_or(0, |planned| 2 * planned.delay_micros);
-        let Some(bridge) = self.bridges.get_mut(edge).and_then(Option::as_mut) else { return };
+        let rtt_micros = 2 * self.plan.edges[edge].delay_micros;
+        let Some(bridge) = self.bridges[edge].as_mut() else { return };
         let broken = bridge.broken;
         let (end, other) = bridge.pair(side);
         let Some(incarnation) = end.incarnation.as_mut().filter(|_| end.stage == Stage::Up) else { return };
@@ -167,8 +162,8 @@ impl World {
 
     fn report_silence(&mut self, edge: usize, side: usize, is_silent: bool) {
         self.faulted = true;
-        let Some(node) = self.plan.edges.get(edge).and_then(|planned| planned.ends.get(side)) else { return };
-        let Some(broker) = self.brokers.get_mut(*node).and_then(Option::as_mut) else { return };
+        let node = self.plan.edges[edge].ends[side];
+        let Some(broker) = self.brokers[node].as_mut() else { return };
         let Some(edge) = broker.key(edge) else { return };
         broker.todo.push_back(Todo::Reader(Command::Silence { edge, is_silent }));
     }
