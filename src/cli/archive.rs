@@ -22,8 +22,9 @@ Examples:
   glocal export acme-data --stream orders --bucket config
   glocal export plant-data --site plant            those of a site
 
-Streams become JSON Lines, and each key and object becomes a file. Nothing is encrypted. After an interruption,
-run the same command again. Stop the writers first if you need one state of everything.
+Streams become JSON Lines, and each key and object becomes a file. Nothing is encrypted. After an
+interruption, run the same command again. Stop the writers first if you need one state of
+everything.
 
 Exit codes: 0 all is exported, 1 something is not, 2 wrong usage.";
 
@@ -32,8 +33,8 @@ Examples:
   glocal import acme-data                          all streams and buckets of an export
   glocal import acme-data --stream orders
 
-Messages keep their sequences and times, so you must be an administrator of the tenant. Clients see a stream
-when it is complete. After an interruption, run the same command again.
+Messages keep their sequences and times, so you must be an administrator of the tenant. Clients see
+a stream when it is complete. After an interruption, run the same command again.
 
 Exit codes: 0 all is imported, 1 something is not, 2 wrong usage.";
 

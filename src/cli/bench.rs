@@ -29,8 +29,10 @@ Examples:
   glocal bench flood-and-victim --context a-here --to a-there --flood b-here:b-there
   glocal bench pair --protocol nats --server localhost:4222
 
-Connection flags, environment and contexts are the same as for 'glocal pub'. Further connections need saved contexts.
-Subjects begin with 'bench.'. Results depend on the machine and its load: compare only runs that took turns.";
+Connection flags, environment and contexts are the same as for 'glocal pub'. Further connections
+need saved contexts.
+Subjects begin with 'bench.'. Results depend on the machine and its load: compare only runs that
+took turns.";
 
 /// Arguments of `glocal bench`.
 #[derive(Debug, clap::Args)]

@@ -14,8 +14,8 @@ use super::output::{Out, counted, escape};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal check node.toml                       fails if 'glocal run -c node.toml' would, except for its ports
-  glocal check --settings-only agent.ini       before the certificates and the bundle exist
+  glocal check node.toml              fails if 'glocal run -c node.toml' would, except for its ports
+  glocal check --settings-only agent.ini   before the certificates and the bundle exist
 
 Run it as the broker's user and with the broker's -D options, because it checks the access to files.";
 

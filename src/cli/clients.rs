@@ -19,10 +19,14 @@ Examples:
   glocal clients --state ending,expired     those that need a new certificate
   glocal clients --json | jq -r 'select(.renewed == null) | .name'
 
-Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its life, for at most 60 days.
-A device may still use an older one: 'glocal status' names those at each broker. Clients of a tenant's own CA are not listed.
-The state is 'future' if a certificate has not begun yet, because the clock was ahead when it was issued.
-The state is 'unknown' while a restored controller lacks the tenant's newest rules, and if a record cannot be read.
+Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its
+life, for at most 60 days.
+A device may still use an older one: 'glocal status' names those at each broker. Clients of a
+tenant's own CA are not listed.
+The state is 'future' if a certificate has not begun yet, because the clock was ahead when it was
+issued.
+The state is 'unknown' while a restored controller lacks the tenant's newest rules, and if a record
+cannot be read.
 In that case, the exit code is 1.";
 
 /// Arguments of `glocal clients`.

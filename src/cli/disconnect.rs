@@ -18,14 +18,19 @@ use super::{WithHint as _, output, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal disconnect plant/b1:48392000017.3fa9c2                    a session that 'glocal sessions' has listed
-  glocal disconnect plant/b1:48392000017.3fa9c2 --context admin    from anywhere, as an administrator of its tenant
-  glocal disconnect plant/b1:48392000017.3fa9c2 --tenant acme --context root    as a superuser
-  glocal disconnect --stored acme/plant/press-7 --client-id line-2        a stored MQTT session, with its waiting messages
-  glocal disconnect --stored acme/plant/press-7 --all --context admin     all of this client, at each store of its tenant
+  glocal disconnect plant/b1:48392000017.3fa9c2     a session that 'glocal sessions' has listed
+  glocal disconnect plant/b1:48392000017.3fa9c2 --context admin
+                                                    from anywhere, as an administrator of its tenant
+  glocal disconnect plant/b1:48392000017.3fa9c2 --tenant acme --context root   as a superuser
+  glocal disconnect --stored acme/plant/press-7 --client-id line-2
+                                                    a stored MQTT session, with its waiting messages
+  glocal disconnect --stored acme/plant/press-7 --all --context admin
+                                                    all of this client, at each store of its tenant
 
-A stored session ends whether its client is connected or absent, and is gone from the disk when the command says so. Retained values stay.
-With --stored, the exit code is 1 if there was no such session, or if a store has not confirmed the end.
+A stored session ends whether its client is connected or absent, and is gone from the disk when the
+command says so. Retained values stay.
+With --stored, the exit code is 1 if there was no such session, or if a store has not confirmed the
+end.
 The client may connect again. 'glocal revoke --agent' keeps it out.";
 
 /// Arguments of `glocal disconnect`.

@@ -13,7 +13,8 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   glocal edges --state-dir state
   glocal edges --state-dir state --tenant acme
-  glocal edges --state-dir state --json | jq '.edges[] | select(.state != \"up\") | {name, state, detail}'
+  glocal edges --state-dir state --json \\
+    | jq '.edges[] | select(.state != \"up\") | {name, state, detail}'
 
 A tenant crosses an edge when this side's configuration, the peer's and the bundle allow it.
 

@@ -14,10 +14,12 @@ use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::limits::NAME_LIST_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_devices::{
+    DeviceError, Folder, Form, Forms, assign_requests, enrol_all, prepare, renew_all, unlisted, usable,
+};
+use glocal_enroll::Token;
 use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::device::KeyKind;
-use glocal_enroll::Token;
-use glocal_devices::{DeviceError, Folder, Form, Forms, assign_requests, enrol_all, prepare, renew_all, unlisted, usable};
 use glocal_fabric::plan::{label_name, tenant_name};
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
@@ -32,17 +34,19 @@ use super::{WithHint as _, clients, revoke, units, usage};
 const EXAMPLES: &str = "\
 Examples:
   glocal enrol acme/plant meters.csv --out devices --days 730
-  glocal enrol acme/plant meters.csv --out devices --dry-run            only shows what it would do
+  glocal enrol acme/plant meters.csv --out devices --dry-run        only shows what it would do
   glocal enrol acme/plant inventory.csv --column 'Serial no' --out devices
-  glocal enrol acme/plant meters.csv --out devices --force              renews all now
-  glocal enrol acme/plant meters.csv --out devices --replace meter-7    a stolen or replaced device
-  glocal enrol acme/plant plcs.csv --out devices --csr requests         devices that make their own keys
+  glocal enrol acme/plant meters.csv --out devices --force          renews all now
+  glocal enrol acme/plant meters.csv --out devices --replace meter-7   a stolen or replaced device
+  glocal enrol acme/plant plcs.csv --out devices --csr requests     devices that make their own keys
   glocal enrol acme/plant plcs.csv --out devices --key-type rsa --form pkcs12
 
-Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again to enrol new names, and to renew
-the certificates that have passed two thirds of their life. A renewal changes agent.pem, and after a rekey also
-root.pem; copy them to the device. Each device keeps its kind of key and its forms.
-On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.
+Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again
+to enrol new names, and to renew the certificates that have passed two thirds of their life. A
+renewal changes agent.pem, and after a rekey also root.pem; copy them to the device. Each device
+keeps its kind of key and its forms.
+On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an
+administrator of your tenant.
 
 Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or a faulty list.";
 
@@ -189,7 +193,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 /// Reads and checks the list, the folders and the requests.
 fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Result<Vec<Folder>> {
     let wrong = |error: DeviceError| {
-        usage(format!("{:#}", anyhow::Error::new(error)), "nobody was enrolled; correct this, and run the command again")
+        usage(
+            format!("{:#}", anyhow::Error::new(error)),
+            "nobody was enrolled; correct this, and run the command again",
+        )
     };
     let forms = args.forms().map_err(wrong)?;
     if args.csr.is_some() && forms.need_key() {

@@ -44,8 +44,8 @@ Examples with a plan, and files that you copy; docs/COPIED-FILES.md has a plan t
   glocal fabric show fabric
   glocal run -c fabric/nodes/hq-broker/node.toml
 
-If you apply a plan again, only missing files are made. Existing files are not overwritten, except for older bundles
-and, with --renew, old certificates.";
+If you apply a plan again, only missing files are made. Existing files are not overwritten, except
+for older bundles and, with --renew, old certificates.";
 
 /// Arguments of `glocal fabric`.
 #[derive(Debug, clap::Args)]
@@ -108,8 +108,9 @@ Examples:
 Keep root/root.key offline: it is needed only for new regions, and for the key of a new re-signer
 ('resigner = \"<region>/<name>\"' in the plan).
 
-After version 1, versions are multiples of 1000000. The re-signer uses the numbers between them, so a new bundle is
-always above its renewals. If tenants have administrators, the re-signer adds their latest changes to the new bundle.
+After version 1, versions are multiples of 1000000. The re-signer uses the numbers between them, so
+a new bundle is always above its renewals. If tenants have administrators, the re-signer adds their
+latest changes to the new bundle.
 With --above and its file ('state/bundle.glocal' in its directory), apply adds them itself.")]
     Apply {
         /// File of the plan; the controller's own by default.

@@ -24,12 +24,12 @@ use super::{grants, renewal, spare, stream, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal forward --from own --to partner --stream orders     into the tenant of the context 'partner'
+  glocal forward --from own --to partner --stream orders   into the tenant of the context 'partner'
   glocal forward --into beta --stream readings --filter 'readings.beta.>'
-                                                             under a request grant of the tenant beta
+                                                           under a request grant of the tenant beta
   glocal forward --to partner --stream orders --prefix orders=acme.orders
-                                                             'orders.new' arrives as 'acme.orders.new'
-  glocal forward --to partner --stream orders --until-empty  ends when all messages have arrived
+                                                           'orders.new' arrives as 'acme.orders.new'
+  glocal forward --to partner --stream orders --until-empty   ends when all messages have arrived
   glocal forward --stream readings --to postgresql://glocal@db.example/plant \\
     --database-ca ca.pem --database-password-file password   into the table glocal_messages
 

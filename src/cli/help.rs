@@ -91,6 +91,19 @@ mod tests {
         assert!(help.lines().all(|line| line.len() <= 100), "{help}");
     }
 
+    /// The help is 100 columns wide, and would wrap a longer example in the middle of its comment.
+    #[test]
+    fn no_example_is_wrapped() {
+        let mut commands = vec![crate::command(env!("CARGO_PKG_VERSION"))];
+        while let Some(command) = commands.pop() {
+            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for example in text.lines().filter(|line| line.starts_with("  ")) {
+                assert!(example.chars().count() <= 100, "{example}");
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
+    }
+
     /// Words that the manual has replaced, and names of the bundle's parts.
     const AVOIDED: [&str; 7] = ["agent", "node", "mesh", "section", "head", "re-signer", "resigner"];
     /// Commands for fabrics with copied files. They may name the re-signer.

@@ -39,10 +39,13 @@ Examples:
   glocal init --host hq.example --mqtt-port 8883   for devices that speak MQTT
   glocal init --host hq.example --single-port 443  for networks that may dial only port 443
   glocal init --host hq.example --away-days 60     for brokers that may be cut off for two months
-  glocal init --host hq.example --enroll-address hq.example:443   port 443 is forwarded to this machine's 32020
+  glocal init --host hq.example --enroll-address hq.example:443
+                                                   port 443 is forwarded to this machine's 32020
 
-It makes the keys, a broker with streams and a NATS port, and a context for the client 'admin' of the first tenant.
-As root with the package's service, it starts the service. Otherwise the broker runs in the foreground, unless you pass --detach.
+It makes the keys, a broker with streams and a NATS port, and a context for the client 'admin' of
+the first tenant.
+As root with the package's service, it starts the service. Otherwise the broker runs in the
+foreground, unless you pass --detach.
 If the fabric exists, the command only starts it, so a container can keep its command line.";
 
 /// Name of the first client, which is an administrator of its tenant.

@@ -26,10 +26,13 @@ Examples:
   glocal join TOKEN --name press --json | jq .cert
   glocal join TOKEN --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
 
-A client's token gives a context, and PEM files for NATS libraries. A broker's token starts a broker: the service, if you are root
-and have the package, otherwise in the foreground or with --detach. The private key is made here, and never leaves this machine.
-It warns if renewals cannot reach the controller, or if a broker can reach a peer neither over UDP nor over TCP.
-HTTPS_PROXY and NO_PROXY are the defaults of --proxy and --no-proxy. The proxy is saved, and its password goes into a private file.
+A client's token gives a context, and PEM files for NATS libraries. A broker's token starts a
+broker: the service, if you are root and have the package, otherwise in the foreground or with
+--detach. The private key is made here, and never leaves this machine.
+It warns if renewals cannot reach the controller, or if a broker can reach a peer neither over UDP
+nor over TCP.
+HTTPS_PROXY and NO_PROXY are the defaults of --proxy and --no-proxy. The proxy is saved, and its
+password goes into a private file.
 You can repeat the command: after a failure it continues, and afterwards it only starts the broker.";
 
 /// Arguments of `glocal join`.

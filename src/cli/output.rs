@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::sync::{LazyLock, OnceLock};
 
 pub(crate) use glocal_core::text::printable as escape;
-pub(crate) use glocal_fabric::words::counted;
 use glocal_core::text::{printable_json, printable_lines};
+pub(crate) use glocal_fabric::words::counted;
 
 /// Error: the reader of standard output has closed the pipe.
 #[derive(Debug)]

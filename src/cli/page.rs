@@ -13,12 +13,14 @@ use super::socket::{self, Broker, DEADLINE, Received};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal page                              for the broker of 'glocal init' or 'glocal join'
-  xdg-open \"$(glocal page --dir state)\"    opens the page in a browser
-  ssh -L 32080:127.0.0.1:32080 HOST        from another machine; then run 'glocal page' in that shell
+  glocal page                             for the broker of 'glocal init' or 'glocal join'
+  xdg-open \"$(glocal page --dir state)\"   opens the page in a browser
+  ssh -L 32080:127.0.0.1:32080 HOST       from another machine; then run 'glocal page' in that shell
 
-The page shows what needs attention, the fabric, tenants, sessions and queues. It changes nothing, and shows no payloads.
-The key works once, within 10 minutes. The browser's tab then has access for 12 hours, or until the broker restarts.
+The page shows what needs attention, the fabric, tenants, sessions and queues. It changes nothing,
+and shows no payloads.
+The key works once, within 10 minutes. The browser's tab then has access for 12 hours, or until the
+broker restarts.
 
 Exit codes: 0 ok, 1 the broker did not answer or has no page, 2 wrong usage.";
 

@@ -84,8 +84,10 @@ Examples:
   glocal pki issue --region-ca certs/demo/regions/region-a --tenant tenantA --agent carol \\
          --bundle state/bundle.glocal --out carol
 
-The command looks for the root and the signed bundle near the CA, and writes no certificate that brokers would refuse.
-If the bundle has revoked the name, the certificate begins at the end of the revocation, so that it is valid at once.")]
+The command looks for the root and the signed bundle near the CA, and writes no certificate that
+brokers would refuse.
+If the bundle has revoked the name, the certificate begins at the end of the revocation, so that it
+is valid at once.")]
 struct IssueArgs {
     /// Directory of the region's CA, with ca.pem and ca.key.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["ca", "ca_key"], required_unless_present = "ca")]

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use glocal_fabric::files::read_password;
 use glocal_client::{ConnectError, ConnectOptions};
+use glocal_fabric::files::read_password;
 use glocal_proxy::nats::{self, Relay};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -26,16 +26,19 @@ const EXAMPLES: &str = "\
 Examples:
   glocal proxy                                     nats://127.0.0.1:4222, as the current context
   glocal proxy --listen 4223 --context billing
-  glocal proxy --listen 172.17.0.1:4222 --password-file proxy.password     for containers
-  glocal proxy --mqtt 1883 --logins logins --devices devices               MQTT devices with passwords
-  glocal proxy --mqtt-tls 0.0.0.0:8884 --tls-cert proxy.pem --tls-key proxy.key --logins logins --devices devices
+  glocal proxy --listen 172.17.0.1:4222 --password-file proxy.password   for containers
+  glocal proxy --mqtt 1883 --logins logins --devices devices   MQTT devices with passwords
+  glocal proxy --mqtt-tls 0.0.0.0:8884 --tls-cert proxy.pem --tls-key proxy.key \\
+    --logins logins --devices devices
   glocal proxy --mqtt-ws 9001 --origin http://localhost:3000 --logins logins --devices devices
 
-NATS: whoever reaches the port acts as this client: on loopback, every user of this machine. Any other
-address needs a password, which clients send as their password with any user, or as their token.
+NATS: whoever reaches the port acts as this client: on loopback, every user of this machine. Any
+other address needs a password, which clients send as their password with any user, or as their
+token.
 Nothing between a client and the proxy is encrypted.
 
-MQTT: each login acts as the client in the folder of its name, and the proxy renews these certificates.
+MQTT: each login acts as the client in the folder of its name, and the proxy renews these
+certificates.
 It then opens no port for NATS. The package has a service: systemctl enable --now glocal-proxy@NAME
 
 SIGHUP makes the proxy read its files again.";

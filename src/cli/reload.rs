@@ -21,8 +21,8 @@ Examples:
 
 The broker applies changes to these keys: {}.
 
-Other keys need a restart: if one of them has changed, the command lists it, and no change to the configuration is
-applied. A bundle is applied if it is newer and its signature is valid.
+Other keys need a restart: if one of them has changed, the command lists it, and no change to the
+configuration is applied. A bundle is applied if it is newer and its signature is valid.
 
 Exit codes: 0 all changes were applied, 1 some were not, 2 wrong usage.",
         keys.join(", ")

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_devices::update_forms;
 use glocal_client::ConnectOptions;
+use glocal_devices::update_forms;
 use glocal_enroll::folder::device_options;
 use glocal_enroll::{Chain, Controller, Renewal, keep_renewed, renew, renew_if_needed};
 use glocal_fabric::inspect::date;
@@ -27,11 +27,14 @@ Examples:
   glocal renew press --force    renews one now
   glocal renew --folder press-7 renews the folder of a device
 
-Without a name or --folder, the command also renews the current directory, if that is a folder from 'glocal enrol'.
-A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its end. Key and names stay.
+Without a name or --folder, the command also renews the current directory, if that is a folder from
+'glocal enrol'.
+A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its
+end. Key and names stay.
 After 'glocal fabric rekey', it is renewed early, and root.pem follows the fabric's root.
 A context from 'glocal join' also gets the current brokers of its region.
-Brokers and other commands renew by themselves. The package has a timer: systemctl enable --now glocal-renew@USER.timer
+Brokers and other commands renew by themselves. The package has a timer: systemctl enable --now
+glocal-renew@USER.timer
 
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 

@@ -22,8 +22,8 @@ Examples:
   glocal request echo ping --repeat 1000        prints how long replies took
   glocal request door open --to lab/anna        sealed; only anna's sealed reply counts
 
-After 'no service answers', nobody gets the request. After a timeout, a service may have got it. In ctrl and bulk, it may
-also wait in a queue, such as that of a stored MQTT session, and arrive later.
+After 'no service answers', nobody gets the request. After a timeout, a service may have got it. In
+ctrl and bulk, it may also wait in a queue, such as that of a stored MQTT session, and arrive later.
 
 Exit codes: 0 a reply has come, 1 none has, 2 wrong usage.";
 

@@ -39,16 +39,18 @@ pub(super) mod schedules;
 const EXAMPLES: &str = "\
 Examples:
   glocal revoke --agent acme/plant/press-7
-  glocal revoke --agent acme/plant/press-7 --wait 5m    fails unless every broker confirms it
-  glocal revoke --agent 'acme/plant/press-*'            all known names that begin like this
-  glocal revoke --enrolled-by acme/hq/bob               all that this administrator's tokens have enrolled
+  glocal revoke --agent acme/plant/press-7 --wait 5m   fails unless every broker confirms it
+  glocal revoke --agent 'acme/plant/press-*'      all known names that begin like this
+  glocal revoke --enrolled-by acme/hq/bob         all that this administrator's tokens have enrolled
   glocal revoke --broker plant/b1
-  glocal revoke --tenant beta --crl beta.crl       for a tenant with its own CA
+  glocal revoke --tenant beta --crl beta.crl      for a tenant with its own CA
 
-Connections end at each broker that has the change, and the holder cannot renew. Open tokens for this name, and those that it has made, end, too.
+Connections end at each broker that has the change, and the holder cannot renew. Open tokens for
+this name, and those that it has made, end, too.
 For a group, the exit code is 1 if the controller may not know all of its clients.
 A revocation cannot be taken back, but the name can join again with a new token.
-Away from the controller's machine, or with --context, an administrator can revoke clients of its own tenant.";
+Away from the controller's machine, or with --context, an administrator can revoke clients of its
+own tenant.";
 
 /// Arguments of `glocal revoke`.
 #[derive(Debug, clap::Args)]

@@ -14,7 +14,8 @@ Examples:
   glocal routes --state-dir state --tenant acme
   glocal routes --state-dir state --json | jq '.edges[] | select(.cost == null) | .name'
 
-Every tenant has routes of its own, over the edges that are up and allow it. So it has no route to brokers outside its part of the fabric.
+Every tenant has routes of its own, over the edges that are up and allow it. So it has no route to
+brokers outside its part of the fabric.
 
 Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
 

@@ -28,13 +28,14 @@ const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal run -c ~/.local/share/glocal/node.toml                       the broker of 'glocal init' or 'glocal join'
-  glocal run -c fabric/nodes/hq-broker/node.toml                      a broker of 'glocal fabric apply --out fabric'
+  glocal run -c ~/.local/share/glocal/node.toml       the broker of 'glocal init' or 'glocal join'
+  glocal run -c fabric/nodes/hq-broker/node.toml      a broker of 'glocal fabric apply --out fabric'
   glocal run -c node.toml -D broker_port=0 -D ready_file=ready.json   on any free port
-  GLOCAL_LOG=debug glocal run -c node.toml                            logs more
+  GLOCAL_LOG=debug glocal run -c node.toml            logs more
 
 The broker loads changed files automatically, and immediately on SIGHUP or 'glocal reload'.
-Stop it with SIGTERM or Ctrl-C: it informs its clients and waits for lame_duck_ms. A second signal stops it at once.";
+Stop it with SIGTERM or Ctrl-C: it informs its clients and waits for lame_duck_ms. A second signal
+stops it at once.";
 
 /// Arguments of `glocal run`.
 #[derive(Debug, clap::Args)]

@@ -20,13 +20,14 @@ use view::List;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal sessions                              all tenants of the broker on this machine
-  glocal sessions --context admin              all brokers of an administrator's tenant
-  glocal sessions --sort backlog               the clients that do not read
+  glocal sessions                             all tenants of the broker on this machine
+  glocal sessions --context admin             all brokers of an administrator's tenant
+  glocal sessions --sort backlog              the clients that do not read
   glocal sessions --json | jq '.agents[0] | {agent, per_s}'
-  glocal sessions --json | jq '.holders[0]'    the client that holds most in a store of MQTT sessions
+  glocal sessions --json | jq '.holders[0]'   the client that holds most in a store of MQTT sessions
 
-Rates are those of the last second, which the command waits for. Superusers can ask about every tenant.
+Rates are those of the last second, which the command waits for. Superusers can ask about every
+tenant.
 Brokers that do not answer are named on standard error, and under 'silent' in JSON.
 Rows beyond --limit are counted below the tables, and under 'omitted'.
 

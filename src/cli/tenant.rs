@@ -46,13 +46,14 @@ Examples:
   glocal tenant apply acme.toml             changes it on all brokers
   glocal tenant show --streams              what is in force, as such a file
 
-The file has streams ([[stream]]), buckets ([[bucket]]) and consumers ([[consumer]]), with the flags of
-their commands as keys. It also has rules for your clients ([[rule]]), grants to other tenants ([[grant]]),
-revocations ([[revocation]]), 'unlisted' and 'owner_only_replies', as in the plan of the fabric. For these,
-you need the certificate of a client that the plan lists under 'administrators' of its tenant.
+The file has streams ([[stream]]), buckets ([[bucket]]) and consumers ([[consumer]]), with the flags
+of their commands as keys. It also has rules for your clients ([[rule]]), grants to other tenants
+([[grant]]), revocations ([[revocation]]), 'unlisted' and 'owner_only_replies', as in the plan of
+the fabric. For these, you need the certificate of a client that the plan lists under
+'administrators' of its tenant.
 
-In place of a filter, a rule can name a 'stream' with a 'consumer', or a 'bucket'. It then gives all that
-a program needs to read or write there.";
+In place of a filter, a rule can name a 'stream' with a 'consumer', or a 'bucket'. It then gives all
+that a program needs to read or write there.";
 
 /// Maximum time for each answer to a revocation.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,7 +99,8 @@ Examples:
   glocal tenant apply rules.toml --wait     fails unless every broker and site confirms it
   glocal tenant apply rules.toml --json | jq .version
 
-Streams, buckets, consumers and their keys stay if the file leaves them out. A file with nothing else leaves the rules alone.
+Streams, buckets, consumers and their keys stay if the file leaves them out. A file with nothing
+else leaves the rules alone.
 If another administrator has changed the rules since 'show', the file is refused because of its
 line 'base'. Without this line, it replaces every version. Revocations can only be added.")]
     Apply {

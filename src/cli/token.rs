@@ -31,17 +31,20 @@ mod site;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal token create --agent acme/plant/press-7                   valid once, for an hour
+  glocal token create --agent acme/plant/press-7              valid once, for an hour
   glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
   glocal token create --broker plant/b1 --host b1.example --tenants acme
-  glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site    a factory that stores without its link
-  glocal token create --broker ship/b1 --host ship.local --metered    a broker on a mobile or satellite link
-  glocal token create --agent acme/plant/meter-7 --days 730        a device that cannot renew by itself
+  glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site
+                                                              a factory that stores without its link
+  glocal token create --broker ship/b1 --host ship.local --metered
+                                                              a broker on a mobile or satellite link
+  glocal token create --agent acme/plant/meter-7 --days 730   a device that cannot renew by itself
   glocal token list
   glocal token delete 3f9a1c07be42
 
 Run 'glocal join TOKEN' on the new machine. A token is a password: whoever has it first can join.
-On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an administrator of your tenant.";
+On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an
+administrator of your tenant.";
 
 const NO_CONTROLLER: &str = "\
 use the context of an administrator that has joined with a token, or run this on the controller's machine, perhaps with --dir. \

@@ -28,7 +28,8 @@ Examples:
   glocal top --json --count 30 > load.jsonl    one line for each report
 
 Keys: Tab changes the list, Left and Right the order, Up and Down the row; q ends.
-Without a terminal, or with --json or --count, it prints one report after the other. It outlasts restarts of brokers.
+Without a terminal, or with --json or --count, it prints one report after the other. It outlasts
+restarts of brokers.
 With --count, the exit code is 1 if a report is missing, or lacks a broker.";
 
 /// Arguments of `glocal top`.

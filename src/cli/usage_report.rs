@@ -25,17 +25,18 @@ use super::{socket, usage};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal usage                                        this month so far
+  glocal usage                                       this month so far
   glocal usage --month 2026-11 --csv > november.csv
   glocal usage --from 2026-11-01 --to 2026-11-07 --by day
-  glocal usage --by edge --tenant acme                bytes on each edge
-  glocal usage --here                                 only this machine's broker; needs no controller
+  glocal usage --by edge --tenant acme               bytes on each edge
+  glocal usage --here                                only this machine's broker; needs no controller
 
-On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own tenant, as its
-administrator. Days are those of UTC. The figures of today are about a minute old. A warning names the
-brokers that are out of reach.
+On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own
+tenant, as its administrator. Days are those of UTC. The figures of today are about a minute old. A
+warning names the brokers that are out of reach.
 
-Exit codes: 0 all finished days are complete, 1 days are missing or marked, or the report has failed, 2 wrong usage.";
+Exit codes: 0 all finished days are complete, 1 days are missing or marked, or the report has
+failed, 2 wrong usage.";
 
 /// Number of gaps that the warnings name.
 const GAPS_SHOWN: usize = 20;

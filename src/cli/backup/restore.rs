@@ -82,7 +82,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let config_file = config_file(args, &installation, &contents)?;
     let layout = Layout::new(&contents, &installation.dir, config_file).map_err(for_user)?;
     let create = || installation.create().map_err(|error| for_library(&error));
-    let Restored { list, ended_tokens } = backup.restore(source, &installation.dir, &layout, &create).map_err(for_user)?;
+    let Restored { list, ended_tokens } =
+        backup.restore(source, &installation.dir, &layout, &create).map_err(for_user)?;
     let units = backup.restore_units(&contents, installation.is_service());
     Outcome {
         installation: &installation,
@@ -200,9 +201,8 @@ impl Outcome<'_> {
         lines.push(format!(
             "Make sure that the old machine is off, and that this one has its address. Then run: {start}"
         ));
-        lines.extend(
-            proxy_commands(&installation.dir).iter().map(|command| format!("Start its proxy with: {command}")),
-        );
+        lines
+            .extend(proxy_commands(&installation.dir).iter().map(|command| format!("Start its proxy with: {command}")));
         if installation.directory().exists() {
             lines.push(format!(
                 "After the start, 'glocal fabric recover{0}' brings the plan up to date, and 'glocal init{0}' makes the \

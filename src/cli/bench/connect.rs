@@ -19,8 +19,10 @@ Examples:
   glocal bench connect -n 5000 --concurrency 32 --broker-pid broker=$(pidof glocal)
   glocal bench connect --protocol nats --server localhost:4222 --json
 
-Each connection makes a full handshake with both certificates, and is closed after the broker's welcome.
-A broker may limit the connections of one tenant or of all tenants. Refused connections count as failed.";
+Each connection makes a full handshake with both certificates, and is closed after the broker's
+welcome.
+A broker may limit the connections of one tenant or of all tenants. Refused connections count as
+failed.";
 
 /// Arguments of `glocal bench connect`.
 #[derive(Debug, clap::Args)]

@@ -19,8 +19,9 @@ Examples:
   glocal bench idle --sessions 5000 --pid $(pidof glocal)
   glocal bench idle --sessions 100 --hold 60 --json
 
-With --pid, on Linux, the command measures the growth of the broker's resident memory, and its CPU time while the
-sessions are idle. Restart the broker before each run, because it reuses memory, and do not use it otherwise.
+With --pid, on Linux, the command measures the growth of the broker's resident memory, and its CPU
+time while the sessions are idle. Restart the broker before each run, because it reuses memory, and
+do not use it otherwise.
 Many sessions need a high 'ulimit -n' for both processes.";
 
 const HINT: &str = "the broker, the tenant or 'ulimit -n' may allow fewer sessions";

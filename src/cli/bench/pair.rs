@@ -19,8 +19,8 @@ Examples:
   glocal bench pair --context here --to there --size 16 --size 256 --size 1KiB
   glocal bench pair --broker-pid broker=$(pidof glocal) --rounds 5 --json
 
-Each round sends --messages of each size in turn. The first round does not count. The output shows the median and the
-spread of the other rounds.";
+Each round sends --messages of each size in turn. The first round does not count. The output shows
+the median and the spread of the other rounds.";
 
 /// Maximum number of bytes in flight, so that a full window fits the lane of any class.
 const WINDOW_BYTES: usize = 1024 * 1024;

@@ -22,12 +22,12 @@ use crate::{WithHint as _, context_store, message, publish};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal bench request --rate 1000/s --duration 30      open loop, its own responder at the same broker
+  glocal bench request --rate 1000/s --duration 30   open loop, its own responder at the same broker
   glocal bench request --context here --to there --requests 10000
   glocal bench request --subject time.now --in-flight 16 --json
 
-With --rate, latencies count from the scheduled time of the request. Without --subject, the command answers its own
-requests.";
+With --rate, latencies count from the scheduled time of the request. Without --subject, the command
+answers its own requests.";
 
 /// Duration of a run without --requests and --duration.
 const DURATION: Duration = Duration::from_secs(10);

@@ -27,9 +27,9 @@ Examples:
   glocal bench sub 'bench.>' --duration 30 --json
   glocal bench sub --count 1000 --duration 10 --ready-file /tmp/ready
 
-Payloads of 'glocal bench pub' carry numbers and times: gaps between the numbers of each publisher are counted, and
-latencies are true where publisher and subscriber share a clock. It ends at --count, after --duration or at Ctrl-C;
-fewer than --count is exit code 1.";
+Payloads of 'glocal bench pub' carry numbers and times: gaps between the numbers of each publisher
+are counted, and latencies are true where publisher and subscriber share a clock. It ends at
+--count, after --duration or at Ctrl-C; fewer than --count is exit code 1.";
 
 /// Arguments of `glocal bench sub`.
 #[derive(Debug, clap::Args)]

@@ -28,9 +28,11 @@ Examples:
   glocal bench flood-and-victim --context a-here --to a-there --flood b-here:b-there \\
          --flood-class bulk --flood-size 64KiB --json | jq '.alone.p99_us, .beside.p99_us'
 
-The connection flags, or --context, name the victim's publisher. Each phase begins with a warm-up that is not counted.
-Latencies count from the scheduled time of the message. The output says so if the tool itself was late. The rate of a
-flood counts whole messages: from the last one before the phase to the last one in it.";
+The connection flags, or --context, name the victim's publisher. Each phase begins with a warm-up
+that is not counted.
+Latencies count from the scheduled time of the message. The output says so if the tool itself was
+late. The rate of a flood counts whole messages: from the last one before the phase to the last one
+in it.";
 
 /// Arguments of `glocal bench flood-and-victim`.
 #[derive(Debug, clap::Args)]

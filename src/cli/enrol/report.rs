@@ -9,8 +9,8 @@ use glocal_fabric::apply::now;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use crate::{WithHint as _, retry};
 use crate::output::{Out, complain, counted, note, stderr_is_terminal};
+use crate::{WithHint as _, retry};
 
 const FAILED: &str = "failed";
 

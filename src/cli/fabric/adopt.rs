@@ -25,10 +25,13 @@ use crate::{input, usage};
 #[command(after_help = "\
 Examples:
   glocal fabric adopt plan.toml --from certs/demo --config certs/demo/nodes/global-hub/node.toml
-  sudo glocal fabric adopt plan.toml --from /var/lib/glocal/fabric --config /etc/glocal/node.toml --dir /var/lib/glocal
+  sudo glocal fabric adopt plan.toml --from /var/lib/glocal/fabric \\
+    --config /etc/glocal/node.toml --dir /var/lib/glocal
 
-Run it on the machine of the re-signer, and restart that broker afterwards. Keys, streams and connections stay.
-Each certificate of the plan is issued again with the controller's address. Copy it one last time; then it renews by itself.")]
+Run it on the machine of the re-signer, and restart that broker afterwards. Keys, streams and
+connections stay.
+Each certificate of the plan is issued again with the controller's address. Copy it one last time;
+then it renews by itself.")]
 pub(super) struct Args {
     /// File of the plan. The controller gets a copy, which is the plan from then on.
     plan: PathBuf,

@@ -20,8 +20,10 @@ Examples:
   glocal fabric away 60 --wait   brokers may be cut off for 60 days
   glocal fabric away --off       returns to the default
 
-The bundle and all new certificates then last long enough, even if a cut begins just before their renewal. Brokers renew at once.
-Clients do so at their usual time, or with 'glocal renew --force'. The price: no revocation reaches a broker that is cut off.
+The bundle and all new certificates then last long enough, even if a cut begins just before their
+renewal. Brokers renew at once.
+Clients do so at their usual time, or with 'glocal renew --force'. The price: no revocation reaches
+a broker that is cut off.
 With copied files, set 'away_days' in the plan, and use 'glocal fabric apply --out DIR --renew'.";
 
 /// Arguments of `glocal fabric away`.

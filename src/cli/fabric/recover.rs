@@ -12,8 +12,9 @@ use crate::output;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal fabric recover                            after 'glocal restore' and 'glocal start'
-  glocal fabric recover --above bundle.glocal      from the file of a broker that cannot reach the controller
+  glocal fabric recover                   after 'glocal restore' and 'glocal start'
+  glocal fabric recover --above bundle.glocal
+                                          from the file of a broker that cannot reach the controller
 
 It only changes plan.toml. Check what it lists, and then run 'glocal fabric apply'.
 Revocations, and the rules that administrators have changed, come back by themselves.";

@@ -35,7 +35,8 @@ Examples:
   glocal fabric rekey --finish                                 ends the old CAs
   glocal fabric rekey --finish --force --stolen                after a break-in
 
-Until --finish, old and new certificates work. Brokers follow within seconds, and clients with 'glocal renew' or within an hour.
+Until --finish, old and new certificates work. Brokers follow within seconds, and clients with
+'glocal renew' or within an hour.
 Only --root makes clients distrust a stolen CA. An interrupted command continues when you repeat it.
 After a break-in at the controller, follow the steps in docs/KEYS.md.";
 

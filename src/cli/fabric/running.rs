@@ -120,8 +120,8 @@ Examples:
   glocal fabric remove site beta plant                   waits until the home has its messages
   glocal fabric remove region plant                      a closed site, with its brokers and clients
 
-The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to a tenant,
-and the certificates of a region's clients. Stored messages stay at their home or site.")]
+The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to
+a tenant, and the certificates of a region's clients. Stored messages stay at their home or site.")]
 pub(super) struct RemoveArgs {
     /// Kind of the thing to remove.
     #[arg(value_parser = ["tenant", "broker", "edge", "site", "region"])]

@@ -20,13 +20,16 @@ use crate::usage;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal fabric seal acme --at plant/b1,lab/b2     these brokers are its members; the list replaces the last one
-  glocal fabric seal acme --rotate                 a new key for the same members
+  glocal fabric seal acme --at plant/b1,lab/b2
+                                       these brokers are its members; the list replaces the last one
+  glocal fabric seal acme --rotate     a new key for the same members
   glocal fabric seal acme --off
 
-Only members take the tenant's clients, and its home must be one of them. Switching on or off interrupts the tenant briefly.
+Only members take the tenant's clients, and its home must be one of them. Switching on or off
+interrupts the tenant briefly.
 The exit code is 1 unless every broker of the tenant has confirmed the change.
-With copied files, set 'sealed_at' in the plan, and use 'glocal fabric apply --out DIR [--rotate TENANT]'.";
+With copied files, set 'sealed_at' in the plan, and use 'glocal fabric apply --out DIR [--rotate
+TENANT]'.";
 
 /// Arguments of `glocal fabric seal`.
 #[derive(Debug, clap::Args)]

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use glocal_devices::agent_name;
 use glocal_client::dial::Proxy;
 use glocal_core::name::HostPort;
+use glocal_devices::agent_name;
 use glocal_enroll::Applicant;
 use glocal_fabric::inspect::date;
 use serde_json::json;

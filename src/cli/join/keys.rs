@@ -7,11 +7,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use glocal_devices::{agent_name, chain_in};
 use glocal_client::dial::Proxy;
 use glocal_controller::directory::write;
 use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
+use glocal_devices::{agent_name, chain_in};
 use glocal_enroll::Chain;
 use glocal_enroll::api::Brokers;
 pub(crate) use glocal_enroll::folder::{CERTIFICATE, KEY, ROOT};

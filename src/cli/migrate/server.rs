@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_fabric::files::{read_password, read_secret};
 use glocal_core::jetstream::is_name;
+use glocal_fabric::files::{read_password, read_secret};
 use glocal_migrate::{Login, Server, Tls};
 
 use crate::units::size;

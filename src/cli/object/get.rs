@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
-use glocal_node::os::paced::Paced;
 use glocal_client::Download;
+use glocal_node::os::paced::Paced;
 use indicatif::ProgressBar;
 
 use super::target::Target;

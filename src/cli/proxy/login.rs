@@ -24,7 +24,8 @@ Examples:
   glocal proxy add-login --list presses.csv --logins logins > passwords.csv
   glocal proxy add-login press-7 --logins logins --reset       a new password; ends its connections
 
-It prints NAME,PASSWORD for each new login. The file keeps only hashes. A running proxy reads it within two seconds.")]
+It prints NAME,PASSWORD for each new login. The file keeps only hashes. A running proxy reads it
+within two seconds.")]
     AddLogin {
         #[command(flatten)]
         logins: Logins,

@@ -23,7 +23,8 @@ use crate::socket::Received;
 Examples:
   glocal stream init -c node.toml
 
-Run it once, with the configuration of any broker of the cell. The broker need not run. The role in stream_store must own the database.
+Run it once, with the configuration of any broker of the cell. The broker need not run. The role in
+stream_store must own the database.
 If the tables exist, the command changes nothing, and checks that this broker can use them.")]
 pub(super) struct Init {
     /// Configuration file of a broker with `stream_store`.
@@ -86,7 +87,8 @@ pub(super) fn init(Init { config: file, define, json }: Init) -> anyhow::Result<
 Examples:
   glocal stream handover --state-dir state
 
-Run it at the active broker, which then stands by. If no standby takes over within three seconds, it becomes active again.
+Run it at the active broker, which then stands by. If no standby takes over within three seconds, it
+becomes active again.
 A broker that is stopped with SIGTERM hands over by itself.")]
 pub(super) struct Handover {
     #[command(flatten)]

@@ -19,7 +19,8 @@ Examples:
   glocal stream check --state-dir state             all tenants
   glocal stream check acme --state-dir state --json
 
-The command reads and decrypts every stored row, looks for missing ones, and changes none. The streams stay available.
+The command reads and decrypts every stored row, looks for missing ones, and changes none. The
+streams stay available.
 The exit code is 1 if it finds damage.")]
 pub(super) struct Args {
     /// Tenant to check; all by default.

@@ -19,7 +19,8 @@ Examples:
   glocal stream confirm --state-dir state        all tenants go on without their earlier streams
   glocal stream confirm acme --state-dir state
 
-A home that has lost its store warns in 'glocal status' until you have imported or confirmed each tenant.
+A home that has lost its store warns in 'glocal status' until you have imported or confirmed each
+tenant.
 The command deletes nothing, and you can still import a backup later.")]
 pub(super) struct Args {
     /// Tenant that needs no import; all by default.

@@ -25,19 +25,19 @@ use crate::topic;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal stream create orders --queue                     a work queue on 'orders' and 'orders.>'
-  glocal stream create mails --queue --lease 1s,10s,1m    each delivery gets more time
-  glocal stream create events --max-age 7d                a log of the last week
-  glocal stream create events --consumer audit            adds a reader to this log
-  glocal stream create intake --sender                    records who has written each message
-  glocal stream create events --max-age 30d --update      changes one setting
-  glocal stream create telemetry --topic '+/telemetry'    stores topics of MQTT
-  glocal stream create readings --at-sites                each site stores its own, and the home collects them
-  glocal stream create readings --site plant              a log that the site keeps itself
+  glocal stream create orders --queue           a work queue on 'orders' and 'orders.>'
+  glocal stream create mails --queue --lease 1s,10s,1m   each delivery gets more time
+  glocal stream create events --max-age 7d      a log of the last week
+  glocal stream create events --consumer audit  adds a reader to this log
+  glocal stream create intake --sender          records who has written each message
+  glocal stream create events --max-age 30d --update   changes one setting
+  glocal stream create telemetry --topic '+/telemetry'   stores topics of MQTT
+  glocal stream create readings --at-sites      each site stores its own, and the home collects them
+  glocal stream create readings --site plant    a log that the site keeps itself
   glocal stream create readings --source readings@plant   collects it at the home
-  glocal stream create readings --source 'readings@*'     collects it from every site
+  glocal stream create readings --source 'readings@*'   collects it from every site
   glocal stream create hot --source 'readings@plant=readings.oven.>'
-  glocal stream create jobs --queue --no-consumer --site plant    a queue for a source to collect
+  glocal stream create jobs --queue --no-consumer --site plant   a queue for a source to collect
   glocal stream create plans --site plant --mirror plans@home
 
 A work queue deletes acknowledged messages, and refuses new ones when it is full. It comes with the

@@ -23,7 +23,8 @@ Examples:
   glocal stream dead orders --json | jq -r .reason
   glocal stream purge orders-dead                     deletes the dead letters of a work queue
 
-If there are more than --count, a note says how many, and so does 'omitted' in the last object of --json.")]
+If there are more than --count, a note says how many, and so does 'omitted' in the last object of
+--json.")]
 pub(super) struct Dead {
     #[command(flatten)]
     choice: Choice,

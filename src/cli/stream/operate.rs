@@ -11,9 +11,9 @@ use anyhow::{Context as _, anyhow, bail};
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
 use glocal_files::{Draft, SECRET};
-use glocal_node::os::paced::Paced;
 use glocal_node::ops::protocol::streams::{Action, Command, Done, Exported, Interim, Keys, TenantCount};
 use glocal_node::ops::protocol::{Refusal, Request};
+use glocal_node::os::paced::Paced;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -36,11 +36,13 @@ pub(super) struct Common {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  glocal stream rotate acme --state-dir state       encrypts the streams of acme with a new data key
+  glocal stream rotate acme --state-dir state    encrypts the streams of acme with a new data key
   openssl rand -hex 32 >> state/stream-key
-  glocal stream rotate --master --state-dir state   afterwards only the last line of the file is needed
+  glocal stream rotate --master --state-dir state
+                                                 afterwards only the last line of the file is needed
 
-The streams stay available. The home finishes a rotation even if you interrupt the command or restart the broker.
+The streams stay available. The home finishes a rotation even if you interrupt the command or
+restart the broker.
 If a row cannot be read, the old key is kept, and the command fails.")]
 pub(super) struct Rotate {
     /// Tenant that gets a new data key.
@@ -173,9 +175,11 @@ fn draw_key(path: &Path) -> anyhow::Result<Keys> {
 Examples:
   glocal stream import acme acme.streams --state-dir state --key-file move.key
   glocal stream import acme acme.streams --state-dir state --key-file backup.key --replace
-  glocal stream import acme acme.streams --state-dir state --replace --other-store    after the rename of a site
+  glocal stream import acme acme.streams --state-dir state --replace --other-store
+                                                                          after the rename of a site
 
-The broker must be the tenant's home, or one of its sites. If the file is incomplete or damaged, nothing changes.")]
+The broker must be the tenant's home, or one of its sites. If the file is incomplete or damaged,
+nothing changes.")]
 pub(super) struct Import {
     /// Tenant that was exported.
     #[arg(value_parser = TenantId::parse)]

@@ -79,7 +79,8 @@ Examples:
 PENDING messages were never delivered. OPEN messages are delivered and not acknowledged.
 For a source or a mirror, LAG is the number of messages that waited at the last CONTACT. MISSED
 messages were deleted before they were copied. RESTARTS follow a restore of the origin.
-The command also asks each site. One that is full is 'refusing', and one that does not tell is 'unknown'.")]
+The command also asks each site. One that is full is 'refusing', and one that does not tell is
+'unknown'.")]
 pub(super) struct Info {
     /// Name of the stream.
     #[arg(value_parser = name)]
@@ -168,7 +169,8 @@ Examples:
   glocal stream usage
   glocal stream usage --json | jq '.used_bytes / .limits.bytes'
 
-The first row is all that counts for the quota: streams, buckets, retained messages and the queues of MQTT sessions.
+The first row is all that counts for the quota: streams, buckets, retained messages and the queues
+of MQTT sessions.
 The last four numbers are totals since the tenant's first message.")]
 pub(super) struct Usage {}
 

@@ -73,8 +73,26 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "glocal-node",
         ],
     ),
-    ("src/backup/", "glocal-backup", &["glocal-core", "glocal-pki", "glocal-settings", "glocal-files", "glocal-enroll", "glocal-fabric", "glocal-node", "glocal-controller", "glocal-proxy"]),
-    ("src/devices/", "glocal-devices", &["glocal-core", "glocal-files", "glocal-client", "glocal-enroll", "glocal-fabric"]),
+    (
+        "src/backup/",
+        "glocal-backup",
+        &[
+            "glocal-core",
+            "glocal-pki",
+            "glocal-settings",
+            "glocal-files",
+            "glocal-enroll",
+            "glocal-fabric",
+            "glocal-node",
+            "glocal-controller",
+            "glocal-proxy",
+        ],
+    ),
+    (
+        "src/devices/",
+        "glocal-devices",
+        &["glocal-core", "glocal-files", "glocal-client", "glocal-enroll", "glocal-fabric"],
+    ),
     ("src/sim/", "glocal-sim", &["glocal-core", "glocal-wire", "glocal-engine", "glocal-stream"]),
     ("", "glocal", &["glocal-cli"]),
     (

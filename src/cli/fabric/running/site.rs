@@ -15,10 +15,11 @@ use crate::units;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal fabric add site acme plant/b1                         the site 'plant', after the broker's region
+  glocal fabric add site acme plant/b1                   the site 'plant', after the broker's region
   glocal fabric add site acme plant/b2 --as hall2 --stream-bytes 20GiB
 
-A site stores the messages that enter at its broker, also while it is cut off from the tenant's home.
+A site stores the messages that enter at its broker, also while it is cut off from the tenant's
+home.
 Run the command again to change its quotas. All brokers of the tenant need release 0.6.0 or later.";
 
 /// Arguments of `glocal fabric add site`.
