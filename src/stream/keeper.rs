@@ -14,13 +14,16 @@
 //! The methods of `Keeper` are in the folders of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
 //! `operation`, `publishing::publish`, `gate`, `publishing::messages`, and then `pull`, `deliver` and `acknowledge` in `consuming`.
 //!
+//! `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the keeper. Except for `sessions`,
+//! this file also lists all fields and methods of the keeper that its type can reach.
+//!
 //! | topic | modules |
 //! | --- | --- |
 //! | input and output; requests about streams and consumers | `operation`, `requests`, `rehearsal` |
 //! | work in steps; state and its rows | `steps`, `state` |
 //! | storing messages | `publishing` |
 //! | delivering them; reading without a consumer | `consuming`, `reading` |
-//! | sources, mirrors and streams at every site | `copies` |
+//! | sources, mirrors and streams at every site; names of sites | `copies`, `domain` |
 //! | retained messages and sessions of MQTT | `retained`, `writers`, `sessions` |
 //! | rights, limits and figures | `gate`, `reach`, `bounds` |
 
@@ -43,7 +46,9 @@ use crate::store::KeyRange;
 mod bounds;
 mod consuming;
 mod copies;
+mod domain;
 mod gate;
+mod lend;
 mod operation;
 mod publishing;
 mod reach;
@@ -71,9 +76,9 @@ use consuming::flow::Flow;
 use consuming::listeners::Listeners;
 use copies::definitions::Definitions;
 pub use copies::definitions::{DefinitionState, Gap};
-pub use copies::domain::Sites;
 use copies::source::Sources;
 pub use copies::source::{CopyReport, CopyState, CopySums};
+pub use domain::Sites;
 use gate::Gate;
 pub use glocal_core::delivery::replies::Address;
 pub use operation::{Answer, Author, Operation, Rights, Target};
@@ -318,7 +323,7 @@ impl Keeper {
         let cost = self.cache.cost - cost_before;
         self.agenda.charge(due.is_some(), cost);
         self.limit_cache();
-        self.watch_room();
+        self.copies().watch_room();
         match (progress, operation) {
             (Progress::Done(step), _) => step,
             (Progress::More, Some(operation)) if self.set_aside(operation, cost) => Step::SetAside,
@@ -445,9 +450,9 @@ impl Keeper {
             Owner::Tenant => Ok(self.free_memory()),
             Owner::Stream(stream) => self.maintain_stream(stream),
             Owner::Consumer(consumer) => self.maintain_consumer(consumer),
-            Owner::Source(source) => self.maintain_source(source),
+            Owner::Source(source) => self.copies().maintain_source(source),
             Owner::Sessions => self.maintain_sessions(),
-            Owner::Definitions => self.maintain_definitions(),
+            Owner::Definitions => self.copies().maintain_definitions(),
             Owner::Outbox => Ok(self.send_from_outbox()),
             Owner::LongRequests => self.continue_aside(),
         };

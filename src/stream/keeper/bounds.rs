@@ -4,6 +4,7 @@ pub(super) mod backlog;
 pub(super) mod budget;
 pub(super) mod capacity;
 pub(super) mod expiry;
+mod intake;
 pub(super) mod ledger;
 pub(super) mod refusals;
 pub(super) mod retention;

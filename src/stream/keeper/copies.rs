@@ -1,11 +1,12 @@
 //! Copies streams between stores: sources and mirrors at the receiver, their origins at the sender, and streams at every site.
+//!
+//! The work is done by the methods of [`host::Copies`]. They reach only those parts of the keeper that [`host`] lists.
 
 pub(super) mod aging;
 mod confined;
 pub(super) mod definitions;
-pub(super) mod domain;
-mod intake;
-pub(super) mod mirror;
+mod host;
+mod mirror;
 pub(super) mod origin;
 pub(super) mod path;
 pub(super) mod source;

@@ -23,7 +23,7 @@ impl Keeper {
         filters: &[RawFilter],
         rights: &dyn Rights,
     ) -> Result<(), ApiError> {
-        self.check_bucket_name(stream, filters)?;
+        self.copies_view().check_bucket_name(stream, filters)?;
         let is_blind = filters.is_empty() || filters.iter().any(is_everything);
         if is_blind {
             let subjects = &self.catalog.stream(stream)?.filters;

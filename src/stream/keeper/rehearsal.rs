@@ -63,7 +63,7 @@ impl Rehearsal {
     pub fn add_stream(&mut self, config: &Value) -> Result<(), ApiError> {
         let (config, filters) = StreamConfig::read(config.to_string().as_bytes())?;
         let id = self.keeper.put_new_stream(StreamRow::new(config, 0), filters)?;
-        self.keeper.plan_sources(id, None)
+        self.keeper.copies().plan_sources(id, None)
     }
 
     /// The same for a consumer.

@@ -244,7 +244,7 @@ impl Keeper {
             return;
         };
         let known = self.backlogs.logs.get(&id).and_then(|log| self.catalog.consumers.get(&log.collector?));
-        let collector = known.map(Box::as_ref).or_else(|| self.collector_of(id));
+        let collector = known.map(Box::as_ref).or_else(|| self.catalog.collector_of(id));
         let (collector, confirmed) = (collector.map(|one| one.id), collector.map_or(0, |one| one.position.looked));
         let gone = confirmed.max(stream.state.first.saturating_sub(1));
         let Some(log) = self.backlogs.logs.get_mut(&id) else { return };

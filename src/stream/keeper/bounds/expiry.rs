@@ -142,7 +142,9 @@ impl Keeper {
         } else {
             self.oldest_aging(stream_id)?.map(|entry| entry.ns)
         };
-        Ok(oldest_ns.map(|ns| self.born_ns(stream, ns).saturating_add(max_age).saturating_add(self.lead_ns(stream))))
+        Ok(oldest_ns.map(|ns| {
+            stream.born_ns(&self.clock, ns).saturating_add(max_age).saturating_add(stream.lead_ns(&self.clock))
+        }))
     }
 
     /// Returns the oldest message that `max_age` has not passed over.
@@ -168,7 +170,7 @@ impl Keeper {
     /// Deletes a message whose time is over, and stores its marker. The stream must be settled.
     pub(in crate::keeper) fn expire(&mut self, stream: StreamId, entry: &Entry) -> Result<(), StepError> {
         let seconds = marker_seconds(&self.catalog.stream(stream)?.row.config);
-        self.note_expired(stream, entry)?;
+        self.copies().note_expired(stream, entry)?;
         if seconds == 0 || !self.needs_marker(stream, entry)? {
             return self.remove(stream, entry.seq).map(drop);
         }

@@ -58,7 +58,7 @@ impl Keeper {
         let oldest_ids = self.ids.oldest(stream_id);
         let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
         let runs_schedules = state.schedule_ns != 0 && !is_deleted && !is_frozen;
-        let schedule_ns = runs_schedules.then(|| state.schedule_ns.saturating_add(self.lead_ns(stream)));
+        let schedule_ns = runs_schedules.then(|| state.schedule_ns.saturating_add(stream.lead_ns(&self.clock)));
 
         let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
         if is_due(age_ns) {
@@ -178,7 +178,9 @@ impl Keeper {
 
     /// Returns true if a message has a schedule or awaits the first copy, or if a consumer other than `except` has not finished it.
     fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> Result<bool, StepError> {
-        Ok(self.awaits_copy(stream)? || self.is_schedule(stream, entry)? || self.is_unfinished(stream, except, entry))
+        Ok(self.copies_view().awaits_copy(stream)?
+            || self.is_schedule(stream, entry)?
+            || self.is_unfinished(stream, except, entry))
     }
 
     /// Returns true if the stream deletes a message when this consumer finishes it. Reads the rows for the deletion.
@@ -230,7 +232,7 @@ impl Keeper {
     pub(in crate::keeper) fn delete_message(&mut self, name: &str, operation: &Operation) -> Result<Value, StepError> {
         let Deletion { seq, .. } = read_json(&operation.payload)?;
         let stream = self.catalog.stream_id(name)?;
-        self.check_not_bucket_mirror(stream)?;
+        self.copies_view().check_not_bucket_mirror(stream)?;
         let config = &self.catalog.stream(stream)?.row.config;
         if config.deny_delete {
             return Err(if config.sealed { ApiError::sealed() } else { ApiError::cannot_delete() }.into());
@@ -255,7 +257,7 @@ impl Keeper {
     /// Deletes one message in each step, and returns their number. Messages that are stored after the first step stay.
     fn purge_step(&mut self, name: &str, request: &Deletion) -> Result<Progress<u64>, StepError> {
         let Scope { stream, mut last } = self.scope(name)?;
-        self.check_not_bucket_mirror(stream)?;
+        self.copies_view().check_not_bucket_mirror(stream)?;
         let filters = optional_filter(&request.filter)?;
         let state = self.state(stream)?;
         let config = &self.catalog.stream(stream)?.row.config;

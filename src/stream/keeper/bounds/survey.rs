@@ -158,7 +158,7 @@ impl Keeper {
                 messages: stream.state.messages,
                 bytes: stream.state.bytes,
                 consumers: self.catalog.consumers_of(*id).count() as u64,
-                sources: if is_mirror { 0 } else { self.origin_count(*id) as u64 },
+                sources: if is_mirror { 0 } else { self.copies_view().origin_count(*id) as u64 },
                 is_mirror,
             }
         });

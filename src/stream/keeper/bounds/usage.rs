@@ -294,6 +294,6 @@ impl Keeper {
 
     /// Returns the age of a message with this time. The time 0 stands for no message, and gives 0.
     const fn age_ns(&self, stream: &Stream, ns: u64) -> u64 {
-        if ns == 0 { 0 } else { self.clock.ns.saturating_sub(self.born_ns(stream, ns)) }
+        if ns == 0 { 0 } else { self.clock.ns.saturating_sub(stream.born_ns(&self.clock, ns)) }
     }
 }

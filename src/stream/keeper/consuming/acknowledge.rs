@@ -145,7 +145,7 @@ impl Keeper {
         let mut tokens = Tokens::of(&subject);
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
-        let id = self.catalog.consumer_id(stream, consumer).ok().filter(|id| !self.is_of_copy(*id))?;
+        let id = self.catalog.consumer_id(stream, consumer).ok().filter(|id| !self.catalog.is_of_copy(*id))?;
         let seq = seq.parse().ok()?;
         let number = number.parse().ok()?;
         let open = self.catalog.consumer(id).ok()?.open().get(&seq).copied();

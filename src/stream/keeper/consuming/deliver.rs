@@ -35,8 +35,8 @@ struct Candidate {
 impl Keeper {
     /// Makes one step of a consumer's work. When all is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
-        if self.is_of_copy(id) {
-            return self.maintain_copy(id);
+        if self.catalog.is_of_copy(id) {
+            return self.copies().maintain_copy(id);
         }
         let now = self.now;
         let Ok(consumer) = self.catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
@@ -295,7 +295,7 @@ impl Keeper {
         let name = &consumer.row.config.name;
         let reply = acknowledgement_subject(stream, name, [deliveries.into(), seq, delivery, message.ns(), pending]);
         // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
-        let reply = if acknowledges { self.own_form(reply) } else { reply };
+        let reply = if acknowledges { self.sites.own_form(reply) } else { reply };
         let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
         let Some(message) = self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open))? else {
             return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));

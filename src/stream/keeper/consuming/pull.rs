@@ -116,7 +116,7 @@ impl Keeper {
             self.output.answers.push(Answer::status(to, StatusLine::PushBased.line()));
             return Ok(());
         }
-        if self.is_of_copy(id) {
+        if self.catalog.is_of_copy(id) {
             self.output.answers.push(Answer::status(to, "409 Consumer belongs to a source or mirror"));
             return Ok(());
         }

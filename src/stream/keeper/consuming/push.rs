@@ -108,7 +108,7 @@ impl Keeper {
             return Ok(());
         }
         let stream = &self.catalog.stream(id.stream)?.row.config.name;
-        let reply = self.own_form(format!(
+        let reply = self.sites.own_form(format!(
             "{FLOW_PREFIX}{stream}.{}.{}-{}",
             consumer.row.config.name, consumer.position.delivery, signals.answers
         ));

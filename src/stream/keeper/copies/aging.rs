@@ -11,8 +11,10 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS, MIRROR_EARLY_NS_MAX};
 use glocal_core::time::Time;
 
+use super::host::{Copies, Parts};
+use crate::clock::Clock;
 use crate::keeper::state::catalog::Stream;
-use crate::keeper::{Keeper, Owner, SourceId, StreamId};
+use crate::keeper::{Owner, SourceId, StreamId};
 use crate::key::Kind;
 use crate::rows::Entry;
 
@@ -25,23 +27,11 @@ pub(in crate::keeper) struct Aging {
     pub(in crate::keeper) expired_ns: u64,
 }
 
-impl Keeper {
-    /// Returns the time by which the messages of a stream expire.
-    pub(in crate::keeper) const fn aging_ns(&self, stream: &Stream) -> u64 {
-        self.clock.ns.saturating_sub(self.lead_ns(stream))
-    }
-
-    /// Returns the time by which the tenant's clock is ahead of the origin's, for a mirror. For other streams it is 0.
-    pub(in crate::keeper) const fn lead_ns(&self, stream: &Stream) -> u64 {
-        match stream.aging.heard {
-            Some((ns, at)) if stream.row.config.mirror.is_some() => self.clock.ns_at(at).saturating_sub(ns),
-            _ => 0,
-        }
-    }
-
+impl Copies<'_> {
     /// Notes that a message expires, if its stream is a mirror.
     pub(in crate::keeper) fn note_expired(&mut self, id: StreamId, entry: &Entry) -> Result<(), ApiError> {
-        let stream = self.catalog.stream_mut(id)?;
+        let Parts { catalog, cache, now, .. } = self.parts();
+        let stream = catalog.stream_mut(id)?;
         let config = &stream.row.config;
         if config.mirror.is_none() {
             return Ok(());
@@ -50,34 +40,35 @@ impl Keeper {
         let end_ns = by_age.into_iter().chain(Some(entry.due_ns).filter(|ns| *ns != 0)).min().unwrap_or(0);
         stream.aging.expired_ns = stream.aging.expired_ns.max(end_ns);
         // With a contact the origin expires the message, too, so the row can stay as it is.
-        let has_contact = stream.aging.heard.is_some_and(|(_, at)| self.now < at.plus_millis(2 * COPY_IDLE_MS));
+        let has_contact = stream.aging.heard.is_some_and(|(_, at)| now < at.plus_millis(2 * COPY_IDLE_MS));
         if !has_contact && stream.row.expired_ns < end_ns {
             stream.row.expired_ns = end_ns;
-            self.cache.touch(id.key(Kind::Stream, 0, 0));
+            cache.touch(id.key(Kind::Stream, 0, 0));
         }
         Ok(())
     }
 
     /// Takes the clock of a copy's origin. A mirror that has expired messages far too early by this clock begins again, if it is
     /// empty or mirrors a bucket.
-    pub(in crate::keeper) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
-        let stream = self.catalog.stream(id.stream)?;
+    pub(super) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
+        let stream = self.catalog().stream(id.stream)?;
         if stream.row.config.mirror.is_none() {
             return Ok(());
         }
         // The timer of the next expiry was computed from the earlier estimate of this clock.
-        if ns.min(self.clock.ns).saturating_sub(self.aging_ns(stream)) >= 1_000_000_000 {
-            self.agenda.wake(Owner::Stream(id.stream), self.now);
+        if ns.min(self.clock().ns).saturating_sub(stream.aging_ns(self.clock())) >= 1_000_000_000 {
+            self.wake(Owner::Stream(id.stream), self.now());
         }
-        let stream = self.catalog.stream_mut(id.stream)?;
-        stream.aging.heard = Some((ns, self.now));
+        let Parts { catalog, cache, sources, now, .. } = self.parts();
+        let stream = catalog.stream_mut(id.stream)?;
+        stream.aging.heard = Some((ns, now));
         let early_ns = stream.aging.expired_ns.max(stream.row.expired_ns).saturating_sub(ns);
-        let source = self.sources.source_mut(id)?;
+        let source = sources.source_mut(id)?;
         source.has_expired_early = early_ns > CLOCK_AHEAD_NS_MAX;
         if !source.has_expired_early {
             stream.aging.expired_ns = 0;
             if std::mem::take(&mut stream.row.expired_ns) != 0 {
-                self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+                cache.touch(id.stream.key(Kind::Stream, 0, 0));
             }
         } else if early_ns > MIRROR_EARLY_NS_MAX && (source.mirrors_bucket() || stream.state.messages == 0) {
             // Any other mirror is not emptied, because it may have the only copy of a message.
@@ -89,22 +80,38 @@ impl Keeper {
     /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that was ahead, and
     /// do not know the clock of their origin. Until then they keep the rest.
     pub(in crate::keeper) fn distrust_expiry(&mut self) {
-        self.cache.visit(self.sources.all.len());
+        self.visit(self.sources().all.len());
         let expires_alone = |stream: &Stream| {
             stream.aging.heard.is_none() && (stream.row.config.max_age != 0 || stream.row.config.allow_msg_ttl)
         };
-        let of_buckets = self.sources.all.iter().filter(|(_, source)| source.mirrors_bucket()).map(|(id, _)| *id);
-        for id in of_buckets.filter(|id| self.catalog.stream(id.stream).is_ok_and(expires_alone)).collect::<Vec<_>>() {
+        let of_buckets = self.sources().all.iter().filter(|(_, source)| source.mirrors_bucket()).map(|(id, _)| *id);
+        for id in of_buckets.filter(|id| self.catalog().stream(id.stream).is_ok_and(expires_alone)).collect::<Vec<_>>()
+        {
             self.void_position(id);
         }
     }
 
     fn void_position(&mut self, id: SourceId) {
-        let position = self.sources.source_mut(id).ok().and_then(|source| source.row.position.as_mut());
+        let position = self.sources_mut().source_mut(id).ok().and_then(|source| source.row.position.as_mut());
         if let Some(position) = position.filter(|position| !position.is_void()) {
             position.void();
-            self.cache.touch(id.key());
-            self.pause_source(id, self.now);
+            self.touch(id.key());
+            self.pause_source(id, self.now());
+        }
+    }
+}
+
+impl Stream {
+    /// Returns the time by which the messages of the stream expire.
+    pub(in crate::keeper) const fn aging_ns(&self, clock: &Clock) -> u64 {
+        clock.ns.saturating_sub(self.lead_ns(clock))
+    }
+
+    /// Returns the time by which the tenant's clock is ahead of the origin's, for a mirror. For other streams it is 0.
+    pub(in crate::keeper) const fn lead_ns(&self, clock: &Clock) -> u64 {
+        match self.aging.heard {
+            Some((ns, at)) if self.row.config.mirror.is_some() => clock.ns_at(at).saturating_sub(ns),
+            _ => 0,
         }
     }
 }

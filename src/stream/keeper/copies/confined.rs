@@ -10,10 +10,11 @@ use glocal_core::name::{RawName, SiteName};
 use glocal_core::origin::{ORIGIN_HEADER, Stamp};
 use glocal_core::sender;
 
+use super::host::{Copies, Parts};
 use crate::config::{StreamConfig, literal};
 use crate::keeper::publishing::headers::without;
 use crate::keeper::requests::answers::rewrite;
-use crate::keeper::{Keeper, Owner, Rights, Sites};
+use crate::keeper::{Owner, Rights, Sites};
 use crate::protocol::{Message, Mode, Request, Want};
 
 /// Reason why a store serves the request of a copy.
@@ -25,31 +26,11 @@ pub(in crate::keeper) enum Warrant {
     Definition,
 }
 
-impl Keeper {
-    /// Checks that a confined site asks under its own name. Returns its region, or `None` for any other sender.
-    pub(in crate::keeper) fn confined_asker(
-        &self,
-        store: &str,
-        sender: &dyn Rights,
-    ) -> Result<Option<Region<'_>>, ApiError> {
-        let site = self.sites.confinement.as_ref().and_then(|_| sender.site());
-        let Some((site, region)) =
-            site.and_then(|site| self.sites.confined(site.as_str()).map(|region| (site, region)))
-        else {
-            return Ok(None);
-        };
-        if site.as_str() == store { Ok(Some(region)) } else { Err(ApiError::not_permitted()) }
-    }
-
+impl Copies<'_> {
     /// Checks that a confined site acts only for its own clients, or for a definition of the home.
-    pub(in crate::keeper) fn warrant(
-        &self,
-        origin: &str,
-        request: &Request,
-        sender: &dyn Rights,
-    ) -> Result<Warrant, ApiError> {
-        let Some(region) = self.confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
-        let stream = self.catalog.stream_id(origin).and_then(|id| self.catalog.stream(id));
+    pub(super) fn warrant(&self, origin: &str, request: &Request, sender: &dyn Rights) -> Result<Warrant, ApiError> {
+        let Some(region) = self.sites().confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
+        let stream = self.catalog().stream_id(origin).and_then(|id| self.catalog().stream(id));
         let marked = stream.ok().map(|stream| &stream.row.config).filter(|config| config.is_at_sites());
         let marked = marked.filter(|_| self.site().is_none() && request.stream == origin);
         match request.want {
@@ -66,15 +47,46 @@ impl Keeper {
         }
     }
 
+    /// Ends the runs of copies at sites that have just become confined. They would get messages until their next request is due.
+    pub(super) fn end_unwarranted_runs(&mut self, before: &Sites) {
+        let Parts { catalog, cache, agenda, answers, sites, quota, now, .. } = self.parts();
+        cache.visit(catalog.consumers.len());
+        for consumer in catalog.consumers.values_mut() {
+            let Some(copy) = &consumer.row.copy else { continue };
+            let is_new = sites.confined(&copy.store).is_some() && before.confined(&copy.store).is_none();
+            if let Some(run) = consumer.run.take_if(|_| is_new) {
+                answers.extend(run.interruption(quota.payload_bytes));
+                // Its next step frees the charge for the run.
+                agenda.wake(Owner::Consumer(consumer.id), now);
+            }
+        }
+    }
+}
+
+impl Sites {
+    /// Checks that a confined site asks under its own name. Returns its region, or `None` for any other sender.
+    pub(in crate::keeper) fn confined_asker(
+        &self,
+        store: &str,
+        sender: &dyn Rights,
+    ) -> Result<Option<Region<'_>>, ApiError> {
+        let site = self.confinement.as_ref().and_then(|_| sender.site());
+        let Some((site, region)) = site.and_then(|site| self.confined(site.as_str()).map(|region| (site, region)))
+        else {
+            return Ok(None);
+        };
+        if site.as_str() == store { Ok(Some(region)) } else { Err(ApiError::not_permitted()) }
+    }
+
     /// At a confined site, refuses a new copy that its origin would not serve.
-    pub(in crate::keeper) fn check_served(
+    pub(super) fn check_served(
         &self,
         config: &StreamConfig,
         store: &str,
         creator: &dyn Rights,
     ) -> Result<(), ApiError> {
-        let own = self.store_name();
-        let Some(region) = self.sites.own_region().filter(|_| store != own && !config.is_at_sites()) else {
+        let own = self.own_name();
+        let Some(region) = self.own_region().filter(|_| store != own && !config.is_at_sites()) else {
             return Ok(());
         };
         self.check_reached(store)?;
@@ -82,34 +94,20 @@ impl Keeper {
     }
 
     /// At a confined site, refuses a copy from another site. The edge would drop its requests.
-    pub(in crate::keeper) fn check_reached(&self, store: &str) -> Result<(), ApiError> {
-        let own = self.store_name();
-        if self.sites.own_region().is_none() || store == own || store == SiteName::HOME {
+    pub(super) fn check_reached(&self, store: &str) -> Result<(), ApiError> {
+        let own = self.own_name();
+        if self.own_region().is_none() || store == own || store == SiteName::HOME {
             return Ok(());
         }
         Err(refusal(format!("the site '{own}' is confined, and copies only from the home")))
-    }
-
-    /// Ends the runs of copies at sites that have just become confined. They would get messages until their next request is due.
-    pub(in crate::keeper) fn end_unwarranted_runs(&mut self, before: &Sites) {
-        self.cache.visit(self.catalog.consumers.len());
-        for consumer in self.catalog.consumers.values_mut() {
-            let Some(copy) = &consumer.row.copy else { continue };
-            let is_new = self.sites.confined(&copy.store).is_some() && before.confined(&copy.store).is_none();
-            if let Some(run) = consumer.run.take_if(|_| is_new) {
-                self.output.answers.extend(run.interruption(self.quota.payload_bytes));
-                // Its next step frees the charge for the run.
-                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
-            }
-        }
     }
 
     /// Checks a message that was copied from the store `from`. Returns it without a sender or an origin that a confined site
     /// may not claim.
     ///
     /// The site may have acknowledged it under older rules. So a refusal stops the copy, and skips nothing.
-    pub(in crate::keeper) fn check_copied(&self, from: &str, message: Message) -> Result<Message, ApiError> {
-        let Some(region) = self.sites.confined(from) else { return Ok(message) };
+    pub(super) fn check_copied(&self, from: &str, message: Message) -> Result<Message, ApiError> {
+        let Some(region) = self.confined(from) else { return Ok(message) };
         if !RawName::parse(message.subject.as_bytes()).is_ok_and(|name| region.may_store(name)) {
             return Err(refusal(format!(
                 "the site '{from}' is confined, and its clients may not write the subject of its message {}; \

@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
-use crate::keeper::{Keeper, Progress, StepError, StreamId};
+use super::host::Copies;
+use crate::keeper::{Progress, StepError, StreamId};
 
 mod gaps;
 mod moves;
@@ -51,7 +52,7 @@ impl Definitions {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Makes one step. When it must wait, returns the time of its next work.
     pub(in crate::keeper) fn maintain_definitions(&mut self) -> Result<Progress<Option<Time>>, StepError> {
         if self.site().is_some() { self.trim_copied() } else { Ok(self.send_next_offer()) }

@@ -9,26 +9,28 @@ use glocal_core::limits::{COPY_PATH_MAX, COPY_PAUSE_MS_MIN};
 use glocal_core::name::RawFilter;
 
 use super::aging::Aging;
+use super::host::{Copies, CopiesView, Parts};
 use super::source::Outcome;
+use crate::clock::Clock;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::state::catalog::Stream;
-use crate::keeper::{ConsumerId, Keeper, Progress, SourceId, StepError, StreamId};
+use crate::keeper::{ConsumerId, Progress, SourceId, StepError, StreamId};
 use crate::protocol::Message;
 use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
 
-impl Keeper {
+impl Copies<'_> {
     /// Stores a message under its sequence at the origin, which must be above the last one.
-    pub(in crate::keeper) fn store_mirrored(
+    pub(super) fn store_mirrored(
         &mut self,
         id: SourceId,
         subject: Arc<str>,
         message: &Message,
     ) -> Result<Outcome, StepError> {
         let stream = id.stream;
-        let config = &self.catalog.stream(stream)?.row.config;
+        let config = &self.catalog().stream(stream)?.row.config;
         let allows_rollups = config.allow_rollup_hdrs;
         let ttl = Ttl::of_copy(&Directives::parse(&message.headers), config);
         // The time 0 stands for no message.
@@ -65,8 +67,8 @@ impl Keeper {
             return Ok(());
         }
         // The append must miss no row after this change.
-        self.cache.block(stream, seq)?;
-        if self.catalog.stream(stream)?.is_loaded {
+        self.cache().block(stream, seq)?;
+        if self.catalog().stream(stream)?.is_loaded {
             self.resume(stream)?;
         }
         let state = self.state_mut(stream)?;
@@ -94,66 +96,76 @@ impl Keeper {
     ///
     /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the place of the
     /// mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that their values are void.
-    pub(in crate::keeper) fn reset_mirror(&mut self, id: SourceId) -> Result<SourceId, StepError> {
-        let stream = StreamId(self.catalog.next_number()?);
+    pub(super) fn reset_mirror(&mut self, id: SourceId) -> Result<SourceId, StepError> {
+        let stream = StreamId(self.catalog_mut().next_number()?);
         let consumers = self.renew_consumers(id.stream, stream)?;
-        let old = self.catalog.stream(id.stream)?;
-        let row = StreamRow::new(old.row.config.clone(), self.clock.ns.max(old.row.created_ns + 1));
+        let old = self.catalog().stream(id.stream)?;
+        let row = StreamRow::new(old.row.config.clone(), self.clock().ns.max(old.row.created_ns + 1));
         let row = StreamRow { mapped_by: old.row.mapped_by.clone(), maybe_missed: old.row.maybe_missed.clone(), ..row };
         let row = StreamRow { defined: old.row.defined.clone(), ..row };
         let aging = Aging { expired_ns: 0, ..old.aging };
         let new = Stream::new(row, old.filters.clone(), StateRow { first: 1, ..StateRow::default() });
 
-        let mut source = self.sources.remove(id).ok_or_else(ApiError::stream_not_found)?;
-        self.cache.touch(id.key());
+        let mut source = self.sources_mut().remove(id).ok_or_else(ApiError::stream_not_found)?;
+        self.touch(id.key());
         self.discard_stream(id.stream)?;
         self.put_stream(stream, Stream { aging, ..new });
         for mut consumer in consumers {
             let consumer_id = consumer.id;
-            consumer.restart(0, Pending::default(), &mut self.cache);
+            consumer.restart(0, Pending::default(), self.cache_mut());
             self.put_consumer(consumer);
             self.open_push(consumer_id);
         }
 
         let id = SourceId { stream, ..id };
         source.row.position = None;
-        self.sources.all.insert(id, source);
-        self.cache.touch(id.key());
+        self.sources_mut().all.insert(id, source);
+        self.touch(id.key());
         // Limit the rate of resets: each one leaves a deleted stream for the garbage collector.
-        self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
+        self.pause_source(id, self.now().plus_millis(COPY_PAUSE_MS_MIN));
         Ok(id)
     }
 
     /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a status after
     /// which clients pull again.
     fn renew_consumers(&mut self, old: StreamId, new: StreamId) -> Result<Vec<Consumer>, ApiError> {
+        let Parts { catalog, cache, answers, now, .. } = self.parts();
         let mut successors = Vec::new();
-        let late_floor = self.catalog.tenant.delivery;
-        for consumer in self.catalog.consumers_of_mut(old).filter(|consumer| consumer.outlives_history()) {
+        let late_floor = catalog.tenant.delivery;
+        for consumer in catalog.consumers_of_mut(old).filter(|consumer| consumer.outlives_history()) {
             if !consumer.row.config.is_push() {
                 let pulls = std::mem::take(&mut consumer.pulls);
-                self.output.answers.extend(pulls.queue.iter().map(|pull| pull.end(StatusLine::LeadershipChange)));
+                answers.extend(pulls.queue.iter().map(|pull| pull.end(StatusLine::LeadershipChange)));
             }
             let id = ConsumerId { stream: new, ..consumer.id };
-            let mut successor = Consumer::new(id, consumer.row.clone(), consumer.filters.to_vec(), self.now);
+            let mut successor = Consumer::new(id, consumer.row.clone(), consumer.filters.to_vec(), now);
             successor.late_floor = late_floor;
             successors.push(successor);
         }
-        self.cache.visit(16 * successors.len());
+        cache.visit(16 * successors.len());
         Ok(successors)
     }
 
+    /// Returns the name of the mirror that answers direct gets for a stream that this store lacks.
+    pub(in crate::keeper) fn direct_mirror(&mut self, name: &str) -> Option<String> {
+        if self.sources().all.is_empty() || self.catalog().stream_id(name).is_ok() {
+            return None;
+        }
+        self.visit(self.catalog().streams.len());
+        let mut configs = self.catalog().streams.values().filter(|one| !one.row.is_deleted).map(|one| &one.row.config);
+        let mirror =
+            configs.find(|config| config.mirror_direct && config.mirror.as_ref().is_some_and(|of| of.name == name));
+        mirror.map(|config| config.name.clone())
+    }
+}
+
+impl CopiesView<'_> {
     /// Returns the streams whose messages a mirror has, as `stream@site` and the farthest first. Other streams have none.
-    pub(in crate::keeper) fn upstream(&self, stream: StreamId) -> Vec<String> {
+    pub(super) fn upstream(&self, stream: StreamId) -> Vec<String> {
         let is_mirror = self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.mirror.is_some());
         let Some((_, source)) = self.sources.of(stream).next().filter(|_| is_mirror) else { return Vec::new() };
         let too_far = (source.upstream.len() + 1).saturating_sub(COPY_PATH_MAX);
-        source.upstream.iter().skip(too_far).cloned().chain([source.origin_name(&self.sites)]).collect()
-    }
-
-    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be ahead.
-    pub(in crate::keeper) const fn born_ns(&self, stream: &Stream, ns: u64) -> u64 {
-        if stream.row.config.mirror.is_some() { ns } else { self.clock.past(ns) }
+        source.upstream.iter().skip(too_far).cloned().chain([source.origin_name(self.sites)]).collect()
     }
 
     /// Refuses a search of a bucket's mirror for subjects with the mirror's own name, if it has those of another one. NATS clients
@@ -187,18 +199,6 @@ impl Keeper {
         );
         Some((name, ApiError::new(ErrorKind::BadRequest, reason)))
     }
-
-    /// Returns the name of the mirror that answers direct gets for a stream that this store lacks.
-    pub(in crate::keeper) fn direct_mirror(&mut self, name: &str) -> Option<String> {
-        if self.sources.all.is_empty() || self.catalog.stream_id(name).is_ok() {
-            return None;
-        }
-        self.cache.visit(self.catalog.streams.len());
-        let mut configs = self.catalog.streams.values().filter(|one| !one.row.is_deleted).map(|one| &one.row.config);
-        let mirror =
-            configs.find(|config| config.mirror_direct && config.mirror.as_ref().is_some_and(|of| of.name == name));
-        mirror.map(|config| config.name.clone())
-    }
 }
 
 impl Stream {
@@ -208,6 +208,11 @@ impl Stream {
             return false;
         };
         self.filters.iter().any(|filter| if filter.as_str() == ">" { &subjects } else { filter }.overlaps(wanted))
+    }
+
+    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be ahead.
+    pub(in crate::keeper) const fn born_ns(&self, clock: &Clock, ns: u64) -> u64 {
+        if self.row.config.mirror.is_some() { ns } else { clock.past(ns) }
     }
 }
 

@@ -23,12 +23,13 @@ use glocal_core::name::RawFilter;
 use serde_json::json;
 
 use super::confined::Warrant;
+use super::host::{Copies, CopiesView, Parts};
 use crate::config::{ConsumerConfig, Retention};
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::sessions::is_peer_request;
-use crate::keeper::state::catalog::config_bytes;
+use crate::keeper::state::catalog::{Catalog, config_bytes};
 use crate::keeper::steps::job::Scope;
-use crate::keeper::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::{CopyBatch, Definition, Mode, Position, Request, Start, Want, consumer_name};
 use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
@@ -58,7 +59,7 @@ struct Asked<'a> {
     warrant: Warrant,
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Handles the request of a copy for the stream `origin`.
     pub(in crate::keeper) fn serve_copy(&mut self, origin: &str, operation: &Operation) -> Result<Progress, StepError> {
         if !operation.rights.is_store() {
@@ -76,10 +77,10 @@ impl Keeper {
             return self.judge_claim(&request, operation);
         }
         let name = consumer_name(&request.store, &request.stream, request.copy);
-        let existing = self.catalog.consumer_id(origin, &name).ok();
+        let existing = self.catalog().consumer_id(origin, &name).ok();
         if request.want == Want::End {
-            if let Some(id) = existing.filter(|id| self.is_of_copy(*id)) {
-                self.catalog.consumer_mut(id)?.run = None;
+            if let Some(id) = existing.filter(|id| self.catalog().is_of_copy(*id)) {
+                self.catalog_mut().consumer_mut(id)?.run = None;
                 self.delete_consumer(id)?;
                 self.note_lost_stream(id.stream, &request.store);
             }
@@ -87,7 +88,7 @@ impl Keeper {
         }
 
         let Some(to) = &operation.reply else { return Ok(Progress::Done(())) };
-        let Ok(stream) = self.catalog.stream_id(origin) else {
+        let Ok(stream) = self.catalog().stream_id(origin) else {
             self.note_missing_origin(origin, &request, operation);
             return Err(self.missing_origin(origin).into());
         };
@@ -98,11 +99,11 @@ impl Keeper {
             return self.purge_for_mirror(existing, &asked, keep, operation);
         }
         self.creator_rights(stream, &name, &filters, &creator)?;
-        if existing.is_some_and(|id| !self.is_of_copy(id)) {
+        if existing.is_some_and(|id| !self.catalog().is_of_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
         }
 
-        let fitting = existing.filter(|id| self.catalog.consumer(*id).is_ok_and(|consumer| asked.fits(consumer)));
+        let fitting = existing.filter(|id| self.catalog().consumer(*id).is_ok_and(|consumer| asked.fits(consumer)));
         if let Some(id) = fitting
             && self.continue_run(id, &asked)?
         {
@@ -111,27 +112,8 @@ impl Keeper {
         self.open_run(fitting, existing, &asked)
     }
 
-    /// Returns true if a consumer belongs to a source or mirror.
-    pub(in crate::keeper) fn is_of_copy(&self, id: ConsumerId) -> bool {
-        self.catalog.consumer(id).is_ok_and(|consumer| consumer.row.copy.is_some())
-    }
-
-    /// Refuses a client's change of a consumer that belongs to a source or mirror.
-    pub(in crate::keeper) fn check_not_of_copy(&self, id: ConsumerId) -> Result<(), ApiError> {
-        let Some(copy) = &self.catalog.consumer(id)?.row.copy else { return Ok(()) };
-        Err(ApiError::consumer_config(format!(
-            "the consumer belongs to the copy in the stream '{}@{}': change that stream, or delete the consumer",
-            copy.stream, copy.store
-        )))
-    }
-
-    /// Returns true if a stream keeps messages without interest, because its first copy may still come.
-    pub(in crate::keeper) fn awaits_copy(&self, stream: StreamId) -> Result<bool, ApiError> {
-        Ok(self.site().is_some() && !self.catalog.stream(stream)?.row.was_copied)
-    }
-
     fn missing_origin(&self, origin: &str) -> ApiError {
-        let description = format!("stream not found: '{origin}' does not exist at '{}'", self.store_name());
+        let description = format!("stream not found: '{origin}' does not exist at '{}'", self.sites().own_name());
         ApiError::new(ErrorKind::StreamNotFound, description)
     }
 
@@ -144,9 +126,9 @@ impl Keeper {
         keep: u64,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        let name = self.catalog.stream(asked.stream)?.row.config.name.clone();
+        let name = self.catalog().stream(asked.stream)?.row.config.name.clone();
         let rights = self.purger_rights(&name, asked.creator)?;
-        self.check_not_bucket_mirror(asked.stream)?;
+        self.view().check_not_bucket_mirror(asked.stream)?;
         let ([subject], Some(position), Mode::Bucket) = (asked.filters, &asked.request.position, asked.request.mode)
         else {
             return Err(unreadable().into());
@@ -162,15 +144,16 @@ impl Keeper {
 
         let payload = json!({ "filter": subject.as_str(), "keep": keep }).to_string().into();
         let result = done!(self.purge(&name, &Operation { payload, rights, ..operation.clone() })?);
-        self.output.answers.push(Answer::plain(asked.to.clone(), result.to_string()));
+        self.send(Answer::plain(asked.to.clone(), result.to_string()));
         Ok(Progress::Done(()))
     }
 
     /// Takes a request as the confirmation of batches. Returns false if it belongs to no run.
     fn continue_run(&mut self, id: ConsumerId, asked: &Asked<'_>) -> Result<bool, ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
+        let now = self.now();
+        let consumer = self.catalog_mut().consumer_mut(id)?;
         let run = consumer.run.as_mut().filter(|run| run.number == asked.request.number && run.to == *asked.to);
-        if !run.is_some_and(|run| run.renew(asked.request, asked.creator, self.now)) {
+        if !run.is_some_and(|run| run.renew(asked.request, asked.creator, now)) {
             return Ok(false);
         }
         self.note_request(id, asked.request)?;
@@ -186,7 +169,7 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         let request = asked.request;
         let mut from = self.continuation(asked.stream, fitting, request)?;
-        self.cache.visit(self.catalog.stream(asked.stream)?.row.earlier_lives.0.len());
+        self.visit(self.catalog().stream(asked.stream)?.row.earlier_lives.0.len());
         if from.restart.is_some() && request.mode != Mode::Source {
             self.tell_restart(asked, from)?;
             return Ok(Progress::Done(()));
@@ -207,20 +190,21 @@ impl Keeper {
             None => done!(self.add_copy(asked, existing, from.after)?),
         };
 
-        let run = Run::new(request, asked.to.clone(), Arc::clone(asked.creator), from, self.now);
-        self.catalog.consumer_mut(id)?.run = Some(Box::new(run));
+        let run = Run::new(request, asked.to.clone(), Arc::clone(asked.creator), from, self.now());
+        self.catalog_mut().consumer_mut(id)?.run = Some(Box::new(run));
         self.keep_life(id, from)?;
         self.note_request(id, request)?;
         Ok(Progress::Done(()))
     }
 
     fn note_request(&mut self, id: ConsumerId, request: &Request) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
-        consumer.used_at = self.now;
+        let Parts { catalog, cache, agenda, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
+        consumer.used_at = now;
         if let Some(position) = &request.position {
-            consumer.confirm_report(position.report, &mut self.cache);
+            consumer.confirm_report(position.report, cache);
         }
-        self.agenda.wake(Owner::Consumer(id), self.now);
+        agenda.wake(Owner::Consumer(id), now);
         Ok(())
     }
 
@@ -241,14 +225,14 @@ impl Keeper {
             origin_state,
             ..CopyBatch::default()
         };
-        self.answer_copy(asked.to, &notice, notice.encode(self.quota.payload_bytes as usize));
+        self.answer_copy(asked.to, &notice, notice.encode(self.quota().payload_bytes as usize));
         Ok(())
     }
 
     /// Returns the sequence after which a copy begins that has nothing of this stream.
     fn start_of(&mut self, asked: &Asked<'_>, fitting: Option<ConsumerId>) -> Result<Progress<u64>, StepError> {
         let Request { start, position, .. } = asked.request;
-        let stream = self.catalog.stream(asked.stream)?;
+        let stream = self.catalog().stream(asked.stream)?;
         let last = stream.state.last;
         // Nobody else could take the jobs before the start.
         if *start != Start::First && stream.row.config.retention == Retention::WorkQueue {
@@ -261,7 +245,7 @@ impl Keeper {
             Start::First | Start::Sequence(_) => 0,
         };
         // The messages since the first request count, even if the answer to that request was lost.
-        let consumer = fitting.and_then(|id| self.catalog.consumer(id).ok());
+        let consumer = fitting.and_then(|id| self.catalog().consumer(id).ok());
         Ok(Progress::Done(consumer.map_or(after, |consumer| after.min(consumer.position.looked))))
     }
 
@@ -273,12 +257,12 @@ impl Keeper {
         after: u64,
     ) -> Result<Progress<ConsumerId>, StepError> {
         let stream = asked.stream;
-        let retention = self.catalog.stream(stream)?.row.config.retention;
+        let retention = self.catalog().stream(stream)?.row.config.retention;
         // A stream with retention by interest must not be without a consumer for one step.
         if retention != Retention::Interest {
             self.delete_predecessors(asked, None)?;
         }
-        if old.is_none() && self.catalog.consumers.len() >= self.quota.consumers as usize {
+        if old.is_none() && self.catalog().consumers.len() >= self.quota().consumers as usize {
             return Err(ApiError::too_many_consumers().into());
         }
         done!(
@@ -292,13 +276,13 @@ impl Keeper {
         // A work queue may still have jobs that the copy has stored. The run confirms them, unless the filters have changed.
         let looked = if retention == Retention::WorkQueue && old.is_none() { 0 } else { after };
         let pending = done!(self.count_after(stream, looked, asked.filters)?);
-        let id = ConsumerId { stream, number: self.catalog.next_number()? };
+        let id = ConsumerId { stream, number: self.catalog_mut().next_number()? };
         self.delete_predecessors(asked, old)?;
         self.insert_copy(id, asked, config, looked, pending);
 
-        if self.awaits_copy(stream)? {
-            self.catalog.stream_mut(stream)?.row.was_copied = true;
-            self.cache.touch(stream.key(Kind::Stream, 0, 0));
+        if self.view().awaits_copy(stream)? {
+            self.catalog_mut().stream_mut(stream)?.row.was_copied = true;
+            self.touch(stream.key(Kind::Stream, 0, 0));
             if retention == Retention::Interest {
                 self.check_from(stream, self.state(stream)?.first)?;
             }
@@ -310,7 +294,7 @@ impl Keeper {
     fn explain_consumer_conflict(&self, asked: &Asked<'_>, own: Option<ConsumerId>, error: StepError) -> StepError {
         let StepError::Refused(refusal) = &error else { return error };
         let is_taken = refusal.is(ErrorKind::QueueNotUnique) || refusal.is(ErrorKind::QueueFilterNotUnique);
-        let mut others = self.catalog.consumers_of(asked.stream).filter(|other| is_taken && Some(other.id) != own);
+        let mut others = self.catalog().consumers_of(asked.stream).filter(|other| is_taken && Some(other.id) != own);
         let Some(first) = others.next() else { return error };
         let more = if others.next().is_some() { " and others" } else { "" };
         let description = format!(
@@ -334,22 +318,23 @@ impl Keeper {
             lives: Vec::new(),
             deletions: Deletions { confirmed: count_id, ..Deletions::default() },
         };
-        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: Some(Box::new(copy)), letters_by: None };
-        let mut consumer = Consumer::new(id, row, asked.filters.to_vec(), self.now);
-        consumer.restart(looked, new, &mut self.cache);
+        let row = ConsumerRow { config, created_ns: self.clock().ns, copy: Some(Box::new(copy)), letters_by: None };
+        let mut consumer = Consumer::new(id, row, asked.filters.to_vec(), self.now());
+        consumer.restart(looked, new, self.cache_mut());
         self.put_consumer(consumer);
     }
 
     /// Deletes the consumer `old`, and those of earlier streams with the name and store of the asking one.
     fn delete_predecessors(&mut self, asked: &Asked<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
+        let Parts { catalog, cache, .. } = self.parts();
         let Request { store, stream, created_ns, .. } = asked.request;
         let is_only = asked.warrant == Warrant::Definition;
         let is_earlier = |copy: &CopyRow| {
             copy.store == *store && copy.stream == *stream && (is_only || copy.created_ns < *created_ns)
         };
         let mut ended = Vec::new();
-        for consumer in self.catalog.consumers_of(asked.stream) {
-            self.cache.visit(1);
+        for consumer in catalog.consumers_of(asked.stream) {
+            cache.visit(1);
             let is_namesake = consumer.row.config.name == asked.name;
             if Some(consumer.id) == old || (!is_namesake && consumer.row.copy.as_deref().is_some_and(is_earlier)) {
                 ended.push(consumer.id);
@@ -360,7 +345,30 @@ impl Keeper {
 
     /// Returns a number that follows `before`, and that the same rows do not give again after a restore.
     fn fresh_id(&self, id: ConsumerId, before: u64) -> u64 {
-        self.catalog.hash(format!(" {} {} {before}", id.number, self.clock.ns)).high
+        self.catalog().hash(format!(" {} {} {before}", id.number, self.clock().ns)).high
+    }
+}
+
+impl CopiesView<'_> {
+    /// Returns true if a stream keeps messages without interest, because its first copy may still come.
+    pub(in crate::keeper) fn awaits_copy(&self, stream: StreamId) -> Result<bool, ApiError> {
+        Ok(self.sites.own.is_some() && !self.catalog.stream(stream)?.row.was_copied)
+    }
+}
+
+impl Catalog {
+    /// Returns true if a consumer belongs to a source or mirror.
+    pub(in crate::keeper) fn is_of_copy(&self, id: ConsumerId) -> bool {
+        self.consumer(id).is_ok_and(|consumer| consumer.row.copy.is_some())
+    }
+
+    /// Refuses a client's change of a consumer that belongs to a source or mirror.
+    pub(in crate::keeper) fn check_not_of_copy(&self, id: ConsumerId) -> Result<(), ApiError> {
+        let Some(copy) = &self.consumer(id)?.row.copy else { return Ok(()) };
+        Err(ApiError::consumer_config(format!(
+            "the consumer belongs to the copy in the stream '{}@{}': change that stream, or delete the consumer",
+            copy.stream, copy.store
+        )))
     }
 }
 

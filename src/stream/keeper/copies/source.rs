@@ -24,10 +24,11 @@ use glocal_core::mesh::edge::Pace;
 use glocal_core::site::ALL_SITES;
 use glocal_core::time::Time;
 
+use super::host::{Copies, CopiesView};
 use crate::config::{Origin, Transform};
 use crate::keeper::publishing::room::Shape;
 use crate::keeper::state::audit::Findings;
-use crate::keeper::{Keeper, Sites, SourceId, StreamId};
+use crate::keeper::{Sites, SourceId, StreamId};
 use crate::protocol::{Assembly, CopyBatch, Message, Mode, Request};
 use crate::rows::SourceRow;
 
@@ -40,6 +41,7 @@ mod report;
 mod requests;
 
 pub(in crate::keeper) use batches::Outcome;
+pub(super) use report::CopySurvey;
 pub use report::{CopyReport, CopyState, CopySums};
 
 /// Estimated memory of a copy without its batches, in bytes.
@@ -324,21 +326,23 @@ const fn source_ids(stream: StreamId) -> RangeInclusive<SourceId> {
     SourceId { stream, number: 0 }..=SourceId { stream, number: u32::MAX }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Returns the row of a copy for a change that the next commit stores.
-    pub(in crate::keeper) fn source_row_mut(&mut self, id: SourceId) -> Result<&mut SourceRow, ApiError> {
-        self.cache.touch(id.key());
-        Ok(&mut self.sources.source_mut(id)?.row)
+    fn source_row_mut(&mut self, id: SourceId) -> Result<&mut SourceRow, ApiError> {
+        self.touch(id.key());
+        Ok(&mut self.sources_mut().source_mut(id)?.row)
     }
 
     /// Stores the lag of a copy, so that it still knows of missing messages after a restart in a cut.
     fn save_lag(&mut self, id: SourceId) {
-        if let Some(source) = self.sources.all.get_mut(&id).filter(|source| source.row.lag != source.lag) {
+        if let Some(source) = self.sources_mut().all.get_mut(&id).filter(|source| source.row.lag != source.lag) {
             source.row.lag = source.lag;
-            self.cache.touch(id.key());
+            self.touch(id.key());
         }
     }
+}
 
+impl CopiesView<'_> {
     /// Returns a stream of this store as `stream@site`.
     pub(in crate::keeper) fn full_name(&self, stream: StreamId) -> Result<String, ApiError> {
         Ok(format!("{}@{}", self.catalog.stream(stream)?.row.config.name, self.sites.own_name()))

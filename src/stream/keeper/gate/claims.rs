@@ -69,7 +69,7 @@ impl Keeper {
     }
 
     fn ask_home(&mut self, name: &str, subjects: &[RawFilter], rights: &dyn Rights) -> Result<Progress, StepError> {
-        let number = self.next_request_number();
+        let number = self.copies().next_request_number();
         let request = Request {
             want: Want::Claim,
             store: self.store_name().to_owned(),

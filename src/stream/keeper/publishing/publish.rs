@@ -76,7 +76,7 @@ impl Keeper {
         // Only the store itself writes to the streams of advisories.
         let is_publish = !operation.subject.starts_with(STREAMS_PREFIX);
         let Some(stream) = self.stream_for(&operation.subject).filter(|_| is_publish) else {
-            self.check_not_moved(&operation.subject)?;
+            self.copies().check_not_moved(&operation.subject)?;
             if operation.is_of_device() {
                 self.answer(operation, Bytes::new());
             }

@@ -107,7 +107,7 @@ impl Keeper {
         previous: u64,
     ) -> Result<Republication, StepError> {
         let mut message = self.message(id, seq, 1)?;
-        let own = self.full_name(id)?;
+        let own = self.copies_view().full_name(id)?;
         let path = Path::of(message.headers());
         let has_passed = path.passage(&own) != PathVerdict::Open;
         let path = path.through(&[], own);
@@ -173,7 +173,7 @@ impl Keeper {
         directives: &Directives<'_>,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        if Path::of(&operation.headers).passage(&self.full_name(stream)?) != PathVerdict::Open {
+        if Path::of(&operation.headers).passage(&self.copies_view().full_name(stream)?) != PathVerdict::Open {
             return Err(ApiError::copy_loop().into());
         }
         done!(self.settle_for_room(stream)?);

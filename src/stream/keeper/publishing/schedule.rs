@@ -139,7 +139,7 @@ impl Keeper {
     /// Publishes the first scheduled message, or deletes the first one with a time to live, if it is due. Otherwise notes its time.
     pub(in crate::keeper) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
-        let ns = self.aging_ns(self.catalog.stream(stream)?);
+        let ns = self.catalog.stream(stream)?.aging_ns(&self.clock);
         let first = self.cache.first_key(stream.key(Kind::Schedule, state.schedule_ns, 0))?;
         let Some(key) = first.filter(|key| key.a <= ns) else {
             self.state_mut(stream)?.schedule_ns = first.map_or(0, |key| key.a);

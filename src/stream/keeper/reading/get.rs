@@ -104,7 +104,7 @@ impl Keeper {
             self.output.answers.push(Answer::status(to, "408 Empty Request").unordered());
             return Ok(Progress::Done(()));
         }
-        let mirror = self.direct_mirror(name);
+        let mirror = self.copies().direct_mirror(name);
         let name = mirror.as_deref().unwrap_or(name);
         if which.is_batch() {
             return self.get_batch(name, &which, to, operation);

@@ -103,7 +103,7 @@ impl Keeper {
     fn is_overdue(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let has_ttls = stream.row.config.allow_msg_ttl && !stream.row.config.sealed;
-        if has_ttls && (1..=ns.saturating_sub(self.lead_ns(stream))).contains(&stream.state.schedule_ns) {
+        if has_ttls && (1..=ns.saturating_sub(stream.lead_ns(&self.clock))).contains(&stream.state.schedule_ns) {
             return Ok(true);
         }
         Ok(self.expires_ns(stream_id)?.is_some_and(|end_ns| end_ns <= ns))
@@ -114,10 +114,10 @@ impl Keeper {
         if !self.is_overdue(stream, self.clock.ns)? {
             return Ok(false);
         }
-        let ns = self.aging_ns(self.catalog.stream(stream)?);
+        let ns = self.catalog.stream(stream)?.aging_ns(&self.clock);
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
         let max_age = self.catalog.stream(stream)?.row.config.max_age;
-        let age_ns = ns.saturating_sub(self.born_ns(self.catalog.stream(stream)?, entry.ns));
+        let age_ns = ns.saturating_sub(self.catalog.stream(stream)?.born_ns(&self.clock, entry.ns));
         let is_too_old = max_age != 0 && entry.due_ns != NEVER_NS && age_ns >= max_age;
         Ok((is_too_old || (1..=ns).contains(&entry.due_ns)) && !self.is_schedule(stream, entry)?)
     }

@@ -39,7 +39,7 @@ impl Keeper {
     /// Answers a request. `request` is the subject after `$JS.API.`.
     pub(in crate::keeper) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
-            return self.serve_copy(origin, operation);
+            return self.copies().serve_copy(origin, operation);
         }
         if !operation.rights.is_own() {
             return Err(ApiError::not_permitted().into());
@@ -65,7 +65,7 @@ impl Keeper {
             return self.get_directly(request, operation);
         }
         if let Some(name) = request.strip_prefix("STREAM.PURGE.")
-            && self.pass_purge_on(name, operation)?
+            && self.copies().pass_purge_on(name, operation)?
         {
             return Ok(Progress::Done(()));
         }

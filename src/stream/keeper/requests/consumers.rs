@@ -94,7 +94,7 @@ impl Keeper {
 
         self.check_reader(id, operation)?;
         if action != "DELETE" && action != "DEAD" {
-            self.check_not_of_copy(id)?;
+            self.catalog.check_not_of_copy(id)?;
         }
         let answer = match action {
             "DELETE" => {
@@ -175,7 +175,7 @@ impl Keeper {
         let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
         self.check_watcher(name, &config, old.map(|old| old.id), &*operation.rights)?;
         if let Ok(id) = self.catalog.stream_id(name) {
-            self.check_bucket_name(id, &filters)?;
+            self.copies_view().check_bucket_name(id, &filters)?;
         }
         let kept = old.filter(|_| draft.keeps_filters).map_or(&[][..], |old| &old.filters);
         self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
@@ -183,7 +183,7 @@ impl Keeper {
 
         let mut replaced = config.replaced(&request.config);
         if let Some(Consumer { id, row: ConsumerRow { config: old, .. }, .. }) = old {
-            self.check_not_of_copy(*id)?;
+            self.catalog.check_not_of_copy(*id)?;
             // A worker that creates its consumer at every start must not end a pause.
             if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
                 replaced.push("pause_until");
@@ -257,7 +257,7 @@ impl Keeper {
         filters: &[RawFilter],
         operation: &Operation,
     ) -> Result<(), ApiError> {
-        self.check_bucket_name(stream, filters)?;
+        self.copies_view().check_bucket_name(stream, filters)?;
         let stream = self.catalog.stream(stream)?;
         self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
         check_reach(stream, config, filters, &[], operation)

@@ -87,8 +87,8 @@ impl Keeper {
         rights: &dyn Rights,
     ) -> Result<StreamId, ApiError> {
         let stream_id = self.put_new_stream(row, filters)?;
-        self.plan_sources(stream_id, Some(rights))?;
-        self.define(stream_id, None, rights)?;
+        self.copies().plan_sources(stream_id, Some(rights))?;
+        self.copies().define(stream_id, None, rights)?;
         self.advise_stream(stream_id, Action::Created)?;
         Ok(stream_id)
     }
@@ -108,9 +108,18 @@ impl Keeper {
         self.check_max_bytes(config, None)?;
         done!(self.check_subjects(draft, None, config, filters)?);
         self.check_config(config, 0)?;
-        self.check_origins(draft, config, None, rights)?;
+        self.copies().check_origins(draft, config, None, rights)?;
         check_direct_mirror(config, rights)?;
         Ok(Progress::Done(()))
+    }
+
+    /// Checks the mark in a request. `old` is the stream that the request updates.
+    pub(super) fn check_mark(&self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
+        config.check_mark(self.site().is_none())?;
+        match self.copies_view().added_offer_bytes(config, old) {
+            Some(bytes) => self.check_memory(bytes),
+            None => Ok(()),
+        }
     }
 
     pub(in crate::keeper) fn put_new_stream(
@@ -176,11 +185,11 @@ impl Keeper {
         let is_applied = self.job().may_step_aside;
         if is_applied || self.catalog.stream(stream_id)?.row.config == config {
             if !is_applied {
-                self.plan_sources(stream_id, Some(&*operation.rights))?;
-                self.adopt_refused(stream_id, &*operation.rights)?;
+                self.copies().plan_sources(stream_id, Some(&*operation.rights))?;
+                self.copies().adopt_refused(stream_id, &*operation.rights)?;
                 self.adopt_mappings(stream_id, &*operation.rights)?;
                 self.check_mark(&config, Some(stream_id))?;
-                self.define(stream_id, Some(&config), &*operation.rights)?;
+                self.copies().define(stream_id, Some(&config), &*operation.rights)?;
             }
             self.job().may_step_aside = true;
             done!(self.settle(stream_id)?);
@@ -235,7 +244,7 @@ impl Keeper {
             done!(self.check_claim(&config.name, &added, rights)?);
             done!(self.check_subjects(draft, Some(stream_id), config, filters)?);
         }
-        self.check_origins(draft, config, Some(stream_id), rights)?;
+        self.copies().check_origins(draft, config, Some(stream_id), rights)?;
         Ok(Progress::Done(mapping_agent(config, filters, Some(&self.catalog.stream(stream_id)?.row), rights)?))
     }
 
@@ -256,8 +265,8 @@ impl Keeper {
         let must_check = was.retention != config.retention || was.max_msgs_per_subject != config.max_msgs_per_subject;
         let first = stream.state.first;
         self.put_stream(stream_id, stream);
-        self.plan_sources(stream_id, Some(rights))?;
-        self.define(stream_id, Some(&was), rights)?;
+        self.copies().plan_sources(stream_id, Some(rights))?;
+        self.copies().define(stream_id, Some(&was), rights)?;
         if must_check {
             self.check_from(stream_id, first)?;
         }
@@ -356,8 +365,8 @@ impl Keeper {
         let mut stream = self.catalog.remove_stream(stream_id)?;
         stream.row.is_deleted = true;
         self.put_stream(stream_id, stream);
-        self.plan_offers(stream_id);
-        Ok(self.plan_sources(stream_id, None)?)
+        self.copies().plan_offers(stream_id);
+        Ok(self.copies().plan_sources(stream_id, None)?)
     }
 
     pub(in crate::keeper) fn describe_stream(
@@ -498,8 +507,8 @@ impl Keeper {
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
         let created = text_of(row.created_ns);
         let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
-        let info = merged(info, self.definition_info(stream_id));
-        Ok(name_ignored(merged(info, self.copies_info(stream_id)), self.ignored_by(&row.config)))
+        let info = merged(info, self.copies_view().definition_info(stream_id));
+        Ok(name_ignored(merged(info, self.copies_view().copies_info(stream_id)), self.ignored_by(&row.config)))
     }
 }
 

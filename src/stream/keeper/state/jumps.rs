@@ -42,7 +42,7 @@ impl Keeper {
         }
         if self.clock.go_back(now) {
             self.rewrite_times(expected_ns);
-            self.distrust_expiry();
+            self.copies().distrust_expiry();
         }
 
         let jump_ns = self.clock.ns.abs_diff(expected_ns);

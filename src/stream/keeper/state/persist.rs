@@ -144,7 +144,7 @@ impl Keeper {
         if read.end < PENDING_ROWS.end && !self.catalog.consumers.is_empty() {
             return Some(PENDING_ROWS);
         }
-        if read.end < KeyRange::SOURCES.end && !self.copying_streams().is_empty() {
+        if read.end < KeyRange::SOURCES.end && !self.catalog.copying_streams().is_empty() {
             return Some(KeyRange::SOURCES);
         }
         (read.end.kind < Kind::Session && self.sessions.is_some()).then_some(KeyRange::SESSIONS)
@@ -233,13 +233,13 @@ impl Keeper {
         for id in self.catalog.consumers.keys().copied().collect::<Vec<_>>() {
             self.open_push(id);
         }
-        for stream in self.copying_streams() {
+        for stream in self.catalog.copying_streams() {
             // The sites may have changed. After a failure, timed work tries again.
-            if self.plan_sources(stream, None).is_err() {
+            if self.copies().plan_sources(stream, None).is_err() {
                 self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
             }
         }
-        self.plan_definitions();
+        self.copies().plan_definitions();
         self.open_sessions();
     }
 

@@ -29,7 +29,7 @@ pub(in crate::keeper) struct Revisions {
 impl Keeper {
     /// Notes that a stream goes on with its next sequence.
     pub(in crate::keeper) fn resume(&mut self, id: StreamId) -> Result<(), ApiError> {
-        self.end_life(id)?;
+        self.copies().end_life(id)?;
         let stream = self.catalog.stream_mut(id)?;
         let new = Resumption { seq: stream.state.last + 1, ns: self.clock.ns };
         let forgotten = (stream.row.resumed.len() + 1).saturating_sub(RESUMPTIONS_MAX);

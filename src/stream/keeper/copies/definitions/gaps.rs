@@ -5,7 +5,8 @@ use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use super::DefinitionState;
-use crate::keeper::{Keeper, Operation, StreamId};
+use crate::keeper::copies::host::{Copies, CopiesView};
+use crate::keeper::{Operation, StreamId};
 use crate::protocol::Request;
 
 /// Difference between the streams of the home and those of a site.
@@ -28,23 +29,31 @@ pub enum Gap {
     Orphaned(String),
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Notes a request for a stream that does not exist.
-    pub(in crate::keeper) fn note_missing_origin(&mut self, name: &str, request: &Request, operation: &Operation) {
+    pub(in crate::keeper::copies) fn note_missing_origin(
+        &mut self,
+        name: &str,
+        request: &Request,
+        operation: &Operation,
+    ) {
         // The home brings a marked stream back by itself.
         let is_lost = request.position.is_some() && request.number & Request::OF_MARKED == 0;
         if !is_lost || self.site().is_none() || request.store != SiteName::HOME || !operation.rights.is_home() {
             return;
         }
-        let (expected, now) = (&mut self.definitions.expected, self.now);
+        let now = self.now();
+        let expected = &mut self.definitions_mut().expected;
         expected.retain(|_, asked_at| is_recent(*asked_at, now));
         if expected.len() < EXPECTED_STREAMS_MAX || expected.contains_key(name) {
             expected.insert(name.to_owned(), now);
         }
     }
+}
 
+impl CopiesView<'_> {
     /// Returns at most `max` gaps.
-    pub(crate) fn survey_gaps(&self, max: usize, now: Time) -> Vec<Gap> {
+    pub(in crate::keeper::copies) fn survey_gaps(&self, max: usize, now: Time) -> Vec<Gap> {
         let name = |id: &StreamId| self.catalog.stream(*id).ok().map(|stream| stream.row.config.name.clone());
         let offers = self.definitions.offers.iter().flat_map(|(id, offers)| offers.iter().map(move |one| (id, one)));
         let not_taken = offers.filter_map(|(id, (site, offer))| {
@@ -59,13 +68,13 @@ impl Keeper {
     }
 
     fn is_orphaned(&self, id: StreamId, now: Time) -> bool {
-        let is_in_contact = self.site().is_some() && !self.sources.unreachable.contains(SiteName::HOME);
+        let is_in_contact = self.sites.own.is_some() && !self.sources.unreachable.contains(SiteName::HOME);
         let Some(stream) = self.catalog.stream(id).ok().filter(|_| is_in_contact) else { return false };
         // A mirror shows by itself that its origin is missing.
         if stream.row.config.mirror.is_some() {
             return false;
         }
-        match self.collector_of(id) {
+        match self.catalog.collector_of(id) {
             Some(consumer) => match &consumer.run {
                 Some(run) => !run.is_of_marked(),
                 None => now > consumer.used_at.plus_millis(2 * METERED_REST_MS),

@@ -13,17 +13,18 @@ use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::site::is_of_bucket;
 
 use crate::config::{StreamConfig, literal};
+use crate::keeper::copies::host::Copies;
 use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
-use crate::keeper::{Answer, Keeper, Operation, Progress, StepError, StreamId, Target, done};
+use crate::keeper::{Answer, Operation, Progress, StepError, StreamId, Target, done};
 use crate::key::Kind;
 use crate::protocol::Definition;
 use crate::rows::Defined;
 
-impl Keeper {
+impl Copies<'_> {
     /// At the home: notes that a marked stream has got other subjects. `old` is its configuration before.
     pub(super) fn note_move(&mut self, id: StreamId, old: Option<&StreamConfig>) -> Result<(), ApiError> {
-        let stream = self.catalog.stream(id)?;
-        if self.sites.all.is_empty() || stream.row.config.is_bucket() {
+        let stream = self.catalog().stream(id)?;
+        if self.sites().all.is_empty() || stream.row.config.is_bucket() {
             return Ok(());
         }
         let steady = match old.filter(|old| old.is_at_sites()) {
@@ -33,16 +34,16 @@ impl Keeper {
                 common_subjects(before.unwrap_or(&old.subjects), stream.subjects())
             }
             // A new stream can take only subjects that a moving one has given up.
-            None if self.catalog.marked.iter().any(|other| self.is_moving(*other)) => Vec::new(),
+            None if self.catalog().marked.iter().any(|other| self.is_moving(*other)) => Vec::new(),
             None => return Ok(()),
         };
-        self.cache.visit(self.catalog.marked.len() + 2 * steady.len() * steady.len());
-        self.catalog.stream_mut(id)?.row.defined.get_or_insert_default().steady_subjects = Some(steady);
+        self.visit(self.catalog().marked.len() + 2 * steady.len() * steady.len());
+        self.catalog_mut().stream_mut(id)?.row.defined.get_or_insert_default().steady_subjects = Some(steady);
         Ok(())
     }
 
     fn defined(&self, id: StreamId) -> Option<&Defined> {
-        self.catalog.stream(id).ok()?.row.defined.as_deref()
+        self.catalog().stream(id).ok()?.row.defined.as_deref()
     }
 
     fn is_moving(&self, id: StreamId) -> bool {
@@ -54,9 +55,9 @@ impl Keeper {
         if !self.is_moving(id) {
             return vec![id];
         }
-        self.cache.visit(self.catalog.marked.len());
+        self.visit(self.catalog().marked.len());
         let is_lacking = |other| self.defined(other).is_some_and(|one| !one.confirmed.contains(site.as_str()));
-        let others = self.catalog.marked.iter().copied().filter(|other| *other != id);
+        let others = self.catalog().marked.iter().copied().filter(|other| *other != id);
         let others = others.filter(|other| self.is_moving(*other) && is_lacking(*other));
         [id].into_iter().chain(others).take(MOVING_STREAMS_MAX).collect()
     }
@@ -72,11 +73,11 @@ impl Keeper {
         definition.settings.insert("subjects".to_owned(), subjects.into());
         let changed_ns = definition.changed_ns.saturating_sub(1);
         let payload = Definition { changed_ns, is_yielding: true, ..definition }.encode();
-        self.cache.cost += 8 * payload.len() as u64;
+        self.charge(8 * payload.len() as u64);
         // No offer has this number, so the answer is ignored.
         let reply = format!("{}-0-{}", id.0, self.next_request_number());
         let target = Target::Store { site: Some(site.clone()), stream };
-        self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
+        self.send(Answer { reply, ..Answer::new(target, payload) });
     }
 
     /// At a site: takes a definition together with its companions. It leaves out those that the site would refuse. Each of them has a
@@ -119,7 +120,7 @@ impl Keeper {
             return Ok(());
         };
         let of_home = self.subjects_of_home();
-        self.cache.visit(of_home.len());
+        self.visit(of_home.len());
         if of_home.iter().any(|filter| filter.matches(name)) {
             return Err(ApiError::new(ErrorKind::Unavailable, "the subject has just moved to the home: send it again"));
         }
@@ -128,10 +129,11 @@ impl Keeper {
 
     /// At a site: stores the time of a definition that a stream has got.
     pub(super) fn note_taken(&mut self, name: &str, changed_ns: u64) -> Result<(), ApiError> {
-        let id = self.catalog.stream_id(name)?;
+        let id = self.catalog().stream_id(name)?;
         if changed_ns > self.defined(id).map_or(0, |defined| defined.changed_ns) {
-            self.catalog.stream_mut(id)?.row.defined = Some(Box::new(Defined { changed_ns, ..Defined::default() }));
-            self.cache.touch(id.key(Kind::Stream, 0, 0));
+            self.catalog_mut().stream_mut(id)?.row.defined =
+                Some(Box::new(Defined { changed_ns, ..Defined::default() }));
+            self.touch(id.key(Kind::Stream, 0, 0));
         }
         Ok(())
     }

@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 
 use super::OFFER_BYTES;
 use crate::config::StreamConfig;
+use crate::keeper::copies::host::{Copies, CopiesView, Parts};
 use crate::keeper::gate::{may_request, name_of};
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::requests::answers::merged;
-use crate::keeper::{Answer, Keeper, Owner, Progress, Rights, StreamId, Target};
+use crate::keeper::{Answer, Owner, Progress, Rights, StreamId, Target};
 use crate::key::Kind;
 use crate::protocol::{Definition, Verdict, refusal};
 use crate::rows::Defined;
@@ -60,17 +61,7 @@ pub(super) struct Offer {
     floor_ns: u64,
 }
 
-impl Keeper {
-    /// Checks the mark in a request. `old` is the stream that the request updates.
-    pub(in crate::keeper) fn check_mark(&self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
-        config.check_mark(self.site().is_none())?;
-        let has_offers = old.is_some_and(|id| self.definitions.offers.contains_key(&id));
-        if config.is_at_sites() && self.site().is_none() && !has_offers {
-            self.check_memory(self.sites.all.len() as u64 * OFFER_BYTES)?;
-        }
-        Ok(())
-    }
-
+impl Copies<'_> {
     /// Follows a client's request that has created or updated a stream. `old` is the configuration before it.
     pub(in crate::keeper) fn define(
         &mut self,
@@ -79,7 +70,8 @@ impl Keeper {
         author: &dyn Rights,
     ) -> Result<(), ApiError> {
         let is_at_home = self.site().is_none();
-        let row = &mut self.catalog.stream_mut(id)?.row;
+        let Parts { catalog, cache, definitions, clock, .. } = self.parts();
+        let row = &mut catalog.stream_mut(id)?.row;
         if !row.config.is_at_sites() {
             row.defined = None;
             self.plan_offers(id);
@@ -91,27 +83,27 @@ impl Keeper {
         }
         let is_repeated = old == Some(&row.config);
         let is_same = old.is_some_and(|old| old.settings_for_sites() == row.config.settings_for_sites());
-        let mut offers = self.definitions.offers.get(&id).into_iter().flat_map(|offers| offers.values());
+        let mut offers = definitions.offers.get(&id).into_iter().flat_map(|offers| offers.values());
         let has_faults = offers.any(|offer| offer.fault.is_some());
         let is_news = !is_same || row.defined.is_none();
         let former = row.defined.as_ref().and_then(|defined| author.of_agent(&defined.author));
         let has_lapsed = former.is_some_and(|former| !may_request(&*former, "UPDATE", &row.config.name));
         // Clients repeat their streams at every start. A short-lived one must not become the author of a definition that works.
         if is_repeated && !is_news && !has_faults && !has_lapsed {
-            self.definitions.stated.insert(id);
+            definitions.stated.insert(id);
             return Ok(());
         }
 
         let defined = row.defined.get_or_insert_with(Box::<Defined>::default);
         name_of(author).clone_into(&mut defined.author);
         if is_news {
-            defined.changed_ns = self.clock.ns.max(defined.changed_ns.saturating_add(1));
+            defined.changed_ns = clock.ns.max(defined.changed_ns.saturating_add(1));
             defined.confirmed.clear();
         }
-        self.cache.touch(id.key(Kind::Stream, 0, 0));
+        cache.touch(id.key(Kind::Stream, 0, 0));
         self.note_move(id, old)?;
         if is_news || is_repeated {
-            self.definitions.stated.insert(id);
+            self.definitions_mut().stated.insert(id);
             self.plan_offers(id);
         }
         Ok(())
@@ -119,7 +111,7 @@ impl Keeper {
 
     /// Offers all definitions anew, after a start or a change of the sites.
     pub(in crate::keeper) fn plan_definitions(&mut self) {
-        for id in self.catalog.marked.clone() {
+        for id in self.catalog().marked.clone() {
             self.plan_offers(id);
         }
         self.note_confirmed();
@@ -127,41 +119,42 @@ impl Keeper {
 
     /// Offers a stream's definition to each site, or ends its offers if it has none.
     pub(in crate::keeper) fn plan_offers(&mut self, id: StreamId) {
-        let mut old = self.definitions.offers.remove(&id).unwrap_or_default();
+        let Parts { catalog, cache, definitions, sites, .. } = self.parts();
+        let mut old = definitions.offers.remove(&id).unwrap_or_default();
         for (site, offer) in &old {
-            offer.due.map(|due| self.definitions.due.remove(&(due, id, site.clone())));
+            offer.due.map(|due| definitions.due.remove(&(due, id, site.clone())));
         }
-        let is_at_home = self.site().is_none();
-        let row = self.catalog.streams.get_mut(&id).map(|stream| &mut stream.row).filter(|row| !row.is_deleted);
+        let is_at_home = sites.own.is_none();
+        let row = catalog.streams.get_mut(&id).map(|stream| &mut stream.row).filter(|row| !row.is_deleted);
         let Some(defined) = row.and_then(|row| row.defined.as_mut()).filter(|_| is_at_home) else {
-            self.definitions.stated.remove(&id);
+            definitions.stated.remove(&id);
             return;
         };
         let known = defined.confirmed.len();
-        defined.confirmed.retain(|site| self.sites.has(site));
+        defined.confirmed.retain(|site| sites.has(site));
         if defined.confirmed.len() < known {
-            self.cache.touch(id.key(Kind::Stream, 0, 0));
+            cache.touch(id.key(Kind::Stream, 0, 0));
         }
 
         let mut offer_to = |site: &SiteName| {
             let floor_ns = old.remove(site).map_or(0, |offer| offer.floor_ns);
             (site.clone(), Offer { floor_ns, ..Offer::default() })
         };
-        self.definitions.offers.insert(id, self.sites.all.iter().map(&mut offer_to).collect());
-        for site in self.sites.all.clone() {
+        definitions.offers.insert(id, sites.all.iter().map(&mut offer_to).collect());
+        for site in sites.all.clone() {
             self.renew_offer(id, &site);
         }
     }
 
     /// Offers all definitions to a site with a new route. It may be another machine, or have another release.
-    pub(in crate::keeper) fn offer_all_to(&mut self, site: &SiteName) {
-        for id in self.definitions.offers.keys().copied().collect::<Vec<_>>() {
+    pub(in crate::keeper::copies) fn offer_all_to(&mut self, site: &SiteName) {
+        for id in self.definitions().offers.keys().copied().collect::<Vec<_>>() {
             self.renew_offer(id, site);
         }
     }
 
     /// Offers a definition again to a site that has taken it, and has lost its stream since.
-    pub(in crate::keeper) fn note_lost_stream(&mut self, id: StreamId, site: &str) {
+    pub(in crate::keeper::copies) fn note_lost_stream(&mut self, id: StreamId, site: &str) {
         let Ok(Some(site)) = SiteName::parse_store(site) else { return };
         if self.offer_mut(id, &site).is_some_and(|offer| offer.due.is_none() && offer.fault.is_none()) {
             self.renew_offer(id, &site);
@@ -170,10 +163,10 @@ impl Keeper {
 
     /// Returns the definition of a stream for a site, without companions.
     pub(super) fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
-        let row = &self.catalog.stream(id).ok()?.row;
+        let row = &self.catalog().stream(id).ok()?.row;
         let defined = row.defined.as_ref()?;
         let definition = Definition {
-            changed_ns: defined.changed_ns.max(self.definitions.offers.get(&id)?.get(site)?.floor_ns),
+            changed_ns: defined.changed_ns.max(self.definitions().offers.get(&id)?.get(site)?.floor_ns),
             author: defined.author.clone(),
             settings: row.config.settings_for_sites(),
             companions: BTreeMap::new(),
@@ -183,37 +176,37 @@ impl Keeper {
     }
 
     fn offer_mut(&mut self, id: StreamId, site: &SiteName) -> Option<&mut Offer> {
-        self.definitions.offers.get_mut(&id)?.get_mut(site)
+        self.definitions_mut().offers.get_mut(&id)?.get_mut(site)
     }
 
     fn renew_offer(&mut self, id: StreamId, site: &SiteName) {
-        self.cache.visit(4);
+        self.visit(4);
         let number = self.next_request_number();
         let Some(offer) = self.offer_mut(id, site) else { return };
         offer.number = number;
         offer.tries = 0;
-        self.schedule_offer(id, site, Some(self.now));
+        self.schedule_offer(id, site, Some(self.now()));
     }
 
     fn schedule_offer(&mut self, id: StreamId, site: &SiteName, due: Option<Time>) {
         let Some(offer) = self.offer_mut(id, site) else { return };
         if let Some(old) = std::mem::replace(&mut offer.due, due) {
-            self.definitions.due.remove(&(old, id, site.clone()));
+            self.definitions_mut().due.remove(&(old, id, site.clone()));
         }
         if let Some(due) = due {
-            self.definitions.due.insert((due, id, site.clone()));
-            self.agenda.wake(Owner::Definitions, due);
+            self.definitions_mut().due.insert((due, id, site.clone()));
+            self.wake(Owner::Definitions, due);
         }
     }
 
     pub(super) fn send_next_offer(&mut self) -> Progress<Option<Time>> {
-        let Some((due, id, site)) = self.definitions.due.first().cloned() else { return Progress::Done(None) };
-        if due > self.now {
+        let Some((due, id, site)) = self.definitions().due.first().cloned() else { return Progress::Done(None) };
+        if due > self.now() {
             return Progress::Done(Some(due));
         }
-        self.definitions.due.pop_first();
+        self.definitions_mut().due.pop_first();
         // A new route begins the offer again.
-        if self.sources.unreachable.contains(site.as_str()) {
+        if self.sources().unreachable.contains(site.as_str()) {
             self.schedule_offer(id, &site, None);
             return Progress::More;
         }
@@ -226,30 +219,37 @@ impl Keeper {
         }
         for id in group {
             let pause_ms = self.send_offer(id, &site, &definitions);
-            self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now.plus_millis(pause_ms)));
+            self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now().plus_millis(pause_ms)));
         }
         Progress::More
     }
 
     /// Sends the request after the next commit. Returns the pause before its repetition, in milliseconds.
     fn send_offer(&mut self, id: StreamId, site: &SiteName, group: &[(String, Definition)]) -> Option<u64> {
-        let longest_ms = if self.is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
+        let longest_ms = if self.sources().is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
         let (stream, mut definition) = self.definition_for(id, site)?;
         definition.companions.extend(group.iter().filter(|(other, _)| *other != stream).cloned());
-        let offer = self.definitions.offers.get_mut(&id)?.get_mut(site)?;
+        let Parts { cache, definitions, answers, .. } = self.parts();
+        let offer = definitions.offers.get_mut(&id)?.get_mut(site)?;
         let payload = definition.encode();
-        self.cache.cost += 8 * payload.len() as u64;
+        cache.cost += 8 * payload.len() as u64;
         let target = Target::Store { site: Some(site.clone()), stream };
         // No copy has the number 0.
         let reply = format!("{}-0-{}", id.0, offer.number);
-        self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
+        answers.push(Answer { reply, ..Answer::new(target, payload) });
         offer.tries = offer.tries.saturating_add(1);
         Some((COPY_PAUSE_MS_MIN << offer.tries.min(8)).min(longest_ms))
     }
 
     /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.
-    pub(in crate::keeper) fn answer_offer(&mut self, id: StreamId, site: &SiteName, number: u64, payload: &[u8]) {
-        let is_stated = self.definitions.stated.contains(&id);
+    pub(in crate::keeper::copies) fn answer_offer(
+        &mut self,
+        id: StreamId,
+        site: &SiteName,
+        number: u64,
+        payload: &[u8],
+    ) {
+        let is_stated = self.definitions().stated.contains(&id);
         let Some(offer) = self.offer_mut(id, site).filter(|offer| offer.number == number) else { return };
         let fault = match (serde_json::from_slice(payload), refusal(payload)) {
             (Ok(Verdict::Taken), _) => None,
@@ -282,14 +282,24 @@ impl Keeper {
     }
 
     fn set_confirmed(&mut self, id: StreamId, site: &SiteName, is_confirmed: bool) {
-        let Some(defined) = self.catalog.streams.get_mut(&id).and_then(|one| one.row.defined.as_mut()) else { return };
-        let sites = &mut defined.confirmed;
-        if if is_confirmed { sites.insert(site.to_string()) } else { sites.remove(site.as_str()) } {
-            if sites.len() >= self.sites.all.len() {
+        let Parts { catalog, cache, sites, .. } = self.parts();
+        let Some(defined) = catalog.streams.get_mut(&id).and_then(|one| one.row.defined.as_mut()) else { return };
+        let confirmed = &mut defined.confirmed;
+        if if is_confirmed { confirmed.insert(site.to_string()) } else { confirmed.remove(site.as_str()) } {
+            if confirmed.len() >= sites.all.len() {
                 defined.steady_subjects = None;
             }
-            self.cache.touch(id.key(Kind::Stream, 0, 0));
+            cache.touch(id.key(Kind::Stream, 0, 0));
         }
+    }
+}
+
+impl CopiesView<'_> {
+    /// Returns the memory for the offers that a configuration begins, in bytes. `old` is the stream that it updates.
+    pub(in crate::keeper) fn added_offer_bytes(&self, config: &StreamConfig, old: Option<StreamId>) -> Option<u64> {
+        let has_offers = old.is_some_and(|id| self.definitions.offers.contains_key(&id));
+        let begins_offers = config.is_at_sites() && self.sites.own.is_none() && !has_offers;
+        begins_offers.then(|| self.sites.all.len() as u64 * OFFER_BYTES)
     }
 
     /// Returns the key `sites` for the information about a stream of the home with a definition.

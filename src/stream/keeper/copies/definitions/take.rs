@@ -6,10 +6,11 @@ use glocal_core::jetstream::{ApiError, ErrorKind};
 use serde_json::{Value, json};
 
 use crate::config::{StreamConfig, literal};
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::gate::Claim;
 use crate::keeper::requests::patch::patched;
 use crate::keeper::requests::streams::read_config;
-use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, done};
+use crate::keeper::{Answer, Operation, Progress, Rights, StepError, done};
 use crate::protocol::{Definition, Verdict};
 
 /// Configuration that a definition asks of a site's stream.
@@ -26,9 +27,9 @@ impl Wanted {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Handles a definition of the stream `name`.
-    pub(in crate::keeper) fn serve_definition(
+    pub(in crate::keeper::copies) fn serve_definition(
         &mut self,
         name: &str,
         operation: &Operation,
@@ -49,7 +50,7 @@ impl Keeper {
         let verdict = done!(self.take_definition(name, &definition, operation)?);
         // The site's broker must know the new subjects before the home reports the site as current.
         let answer = |to| Answer { awaits_interest: true, ..Answer::plain(to, json!(verdict).to_string()) };
-        self.output.answers.extend(operation.reply.clone().map(answer));
+        self.send_all(operation.reply.clone().map(answer));
         Ok(Progress::Done(()))
     }
 
@@ -90,12 +91,13 @@ impl Keeper {
         name: &str,
         definition: &Definition,
     ) -> Result<Result<Wanted, Verdict>, ApiError> {
-        let old = self.catalog.stream_id(name).and_then(|id| self.catalog.stream(id)).ok().map(|stream| &stream.row);
+        let Parts { catalog, cache, .. } = self.parts();
+        let old = catalog.stream_id(name).and_then(|id| catalog.stream(id)).ok().map(|stream| &stream.row);
         if old.is_some_and(|old| !old.config.is_at_sites()) {
             return Ok(Err(Verdict::HasOwn));
         }
         let body = body_of(name, old.map(|old| &old.config), definition);
-        self.cache.cost += 8 * body.len() as u64;
+        cache.cost += 8 * body.len() as u64;
         let (config, _) = read_config(name, &body)?;
         if !config.is_at_sites() {
             return Err(ApiError::not_permitted());
@@ -115,8 +117,8 @@ impl Keeper {
         author: &str,
         operation: &Operation,
     ) -> Result<Arc<dyn Rights>, ApiError> {
-        let creation = self.own_form(format!("$JS.API.STREAM.CREATE.{name}"));
-        let update = self.own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
+        let creation = self.sites().own_form(format!("$JS.API.STREAM.CREATE.{name}"));
+        let update = self.sites().own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
         let may_define = |rights: &Arc<dyn Rights>| {
             [&update, &creation].iter().any(|request| literal(request).is_some_and(|request| rights.may_write(request)))
         };

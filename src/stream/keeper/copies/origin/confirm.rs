@@ -14,8 +14,9 @@ use glocal_core::jetstream::ApiError;
 use super::run::Cursor;
 use crate::config::Retention;
 use crate::keeper::consuming::consumer::Consumer;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::{Matched, Walk};
-use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError, StreamId, done};
+use crate::keeper::{Cache, ConsumerId, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::Mode;
 use crate::rows::Pending;
@@ -117,19 +118,20 @@ impl Consumer {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Moves the consumer of a copy back to a sequence, if it has passed that sequence.
     pub(super) fn move_back(&mut self, id: ConsumerId, after: u64) -> Result<Progress, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         if consumer.position.looked <= after {
             return Ok(Progress::Done(()));
         }
         let filters = Arc::clone(&consumer.filters);
         let pending: Pending = done!(self.count_after(id.stream, after, &filters)?);
 
-        let count_id = self.fresh_id(id, self.catalog.consumer(id)?.matched());
+        let count_id = self.fresh_id(id, self.catalog().consumer(id)?.matched());
         let has_schedules = self.state(id.stream)?.schedule_ns != 0 && self.may_skip_schedules(id)?;
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         let finished = consumer.matched().checked_sub(pending.messages).filter(|_| !has_schedules);
         // Schedules, and messages from before the consumer's first one, were never counted. So the count begins again.
         if finished.is_none()
@@ -137,67 +139,69 @@ impl Keeper {
         {
             row.count_id = count_id;
             row.is_count_late = true;
-            self.cache.touch(id.key(Kind::Consumer, 0));
+            cache.touch(id.key(Kind::Consumer, 0));
         }
         consumer.position.delivery = finished.unwrap_or(0);
-        consumer.restart(after, pending, &mut self.cache);
+        consumer.restart(after, pending, cache);
         Ok(Progress::Done(()))
     }
 
     /// Returns true for the consumer of a source whose origin may have schedules.
     pub(super) fn may_skip_schedules(&self, id: ConsumerId) -> Result<bool, ApiError> {
-        Ok(self.catalog.stream(id.stream)?.row.config.allow_msg_schedules && self.catalog.consumer(id)?.is_of_source())
+        Ok(self.catalog().stream(id.stream)?.row.config.allow_msg_schedules
+            && self.catalog().consumer(id)?.is_of_source())
     }
 
     /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a step for each.
     ///
     /// The position and these deletions are [deferred](crate::keeper::Deadline) together, so a lone message costs its origin one commit.
     pub(super) fn follow_confirmation(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
-        if self.catalog.consumer(id)?.position.looked >= confirmed {
+        if self.catalog().consumer(id)?.position.looked >= confirmed {
             return Ok(Progress::Done(()));
         }
-        let before = self.cache.deadline;
-        let cost_before = self.cache.cost;
+        let before = self.cache().deadline;
+        let cost_before = self.cache().cost;
         let progress = self.pass_confirmed(id, confirmed)?;
         if !self.reports_finished(id.stream)? {
-            self.cache.defer(before, self.cache.cost - cost_before);
+            let cost = self.cache().cost - cost_before;
+            self.cache_mut().defer(before, cost);
         }
         Ok(progress)
     }
 
     /// Returns true if a stream deletes finished messages, and tells a mirror of that. No crash may undo a deletion that was told.
     fn reports_finished(&self, stream: StreamId) -> Result<bool, ApiError> {
-        let deletes = self.catalog.stream(stream)?.row.config.retention != Retention::Limits;
-        Ok(deletes && self.catalog.consumers_of(stream).any(Consumer::is_of_bucket_mirror))
+        let deletes = self.catalog().stream(stream)?.row.config.retention != Retention::Limits;
+        Ok(deletes && self.catalog().consumers_of(stream).any(Consumer::is_of_bucket_mirror))
     }
 
     fn pass_confirmed(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         self.note_confirmed();
-        let stream = self.catalog.stream(id.stream)?;
+        let stream = self.catalog().stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
         let last = stream.state.last.min(confirmed);
         let skips = self.may_skip_schedules(id)?;
         let spans = self.spans(id.stream)?;
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         if consumer.position.pending == 0 {
-            consumer.pass(confirmed, 0, &mut self.cache);
+            consumer.pass(confirmed, 0, cache);
             return Ok(Progress::Done(()));
         }
 
         let mut next = consumer.next_match.max(consumer.position.looked + 1);
         let mut count = 0;
         let walk = Walk::new(spans, &consumer.filters, last);
-        let progress =
-            if deletes || skips { walk } else { walk.counting() }.run(&mut self.cache, &mut next, |met| {
-                count += match met {
-                    Matched::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
-                    Matched::Message(_) => 1,
-                    Matched::Span(count) => count,
-                };
-                true
-            })?;
+        let progress = if deletes || skips { walk } else { walk.counting() }.run(cache, &mut next, |met| {
+            count += match met {
+                Matched::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
+                Matched::Message(_) => 1,
+                Matched::Span(count) => count,
+            };
+            true
+        })?;
         if next > last || progress == Progress::More {
-            consumer.pass(if next > last { confirmed } else { next - 1 }, count, &mut self.cache);
+            consumer.pass(if next > last { confirmed } else { next - 1 }, count, cache);
             return Ok(Progress::More);
         }
 
@@ -205,13 +209,14 @@ impl Keeper {
         let entry = self.entry(id.stream, next)?.ok_or_else(ApiError::damaged)?;
         let is_schedule = self.is_schedule(id.stream, entry)?;
         let is_deleted = !is_schedule && self.prepare_finish(id, next)?;
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         // The walk has counted the messages before this one.
-        consumer.pass(next - 1, count, &mut self.cache);
+        consumer.pass(next - 1, count, cache);
         if is_schedule && skips {
-            consumer.pass_schedule(next, &mut self.cache);
+            consumer.pass_schedule(next, cache);
         } else {
-            consumer.pass(next, 1, &mut self.cache);
+            consumer.pass(next, 1, cache);
         }
         if is_deleted {
             self.remove(id.stream, next)?;

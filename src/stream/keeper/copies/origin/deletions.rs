@@ -16,7 +16,8 @@ use glocal_core::time::Time;
 
 use super::run::Reporting;
 use crate::keeper::consuming::consumer::Consumer;
-use crate::keeper::{Cache, ConsumerId, Keeper, Progress, StepError};
+use crate::keeper::copies::host::Copies;
+use crate::keeper::{Cache, ConsumerId, Progress, StepError};
 use crate::key::Kind;
 use crate::protocol::{Erased, Mode, Position, Report};
 use crate::rows::{Deletions, Entry};
@@ -100,10 +101,10 @@ impl Consumer {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Adds the gaps of one block of the index to the draft. If there is nothing to add, returns the time of the next report.
     pub(super) fn add_deletions(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Ok(Progress::Done(None)) };
         let deletions = &row.deletions;
         let mut reporting = run.reporting;
@@ -111,7 +112,7 @@ impl Keeper {
             if deletions.noted.is_empty() {
                 return Ok(Progress::Done(None));
             }
-            if self.now < reporting.rests_until {
+            if self.now() < reporting.rests_until {
                 return Ok(Progress::Done(Some(reporting.rests_until)));
             }
             self.open_report(id)?;
@@ -129,10 +130,10 @@ impl Keeper {
             let passed = entries.len();
             reporting.next = Some(find_gaps(entries, from.max(next)..=to, &mut gaps));
             reporting.passed += passed as u64;
-            self.cache.visit(passed);
+            self.visit(passed);
         } else {
             // Ranges that were widened can cover the whole stream, again and again.
-            reporting.rests_until = self.now.plus_micros(reporting.passed * COPY_DELETION_PAUSE_US);
+            reporting.rests_until = self.now().plus_micros(reporting.passed * COPY_DELETION_PAUSE_US);
         }
         let run = self.served_run(id)?;
         run.reporting = reporting;
@@ -144,12 +145,12 @@ impl Keeper {
     }
 
     fn open_report(&mut self, id: ConsumerId) -> Result<(), ApiError> {
-        let confirmed = self.catalog.consumer(id)?.row.copy.as_ref().map_or(0, |row| row.deletions.confirmed);
+        let confirmed = self.catalog().consumer(id)?.row.copy.as_ref().map_or(0, |row| row.deletions.confirmed);
         let report = self.fresh_id(id, confirmed);
-        let Some(row) = &mut self.catalog.consumer_mut(id)?.row.copy else { return Ok(()) };
+        let Some(row) = &mut self.catalog_mut().consumer_mut(id)?.row.copy else { return Ok(()) };
         row.deletions.report = report;
         row.deletions.reported = std::mem::take(&mut row.deletions.noted);
-        self.cache.touch(id.key(Kind::Consumer, 0));
+        self.touch(id.key(Kind::Consumer, 0));
         Ok(())
     }
 }

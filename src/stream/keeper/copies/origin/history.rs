@@ -12,7 +12,8 @@
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 
-use crate::keeper::{ConsumerId, Keeper, StreamId};
+use crate::keeper::copies::host::{Copies, Parts};
+use crate::keeper::{ConsumerId, StreamId};
 use crate::key::Kind;
 use crate::protocol::{Life, Lives, Mode, Position, Request, Restart, Start};
 use crate::rows::{CopyRow, Resumption};
@@ -31,7 +32,7 @@ pub(super) struct Continuation {
     pub(super) life: Option<Life>,
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Returns the place at which the copy of a request continues.
     pub(super) fn continuation(
         &self,
@@ -47,7 +48,7 @@ impl Keeper {
             return Ok(Continuation { restart: Some(Restart::Replaced), ..new });
         }
 
-        let row = consumer.and_then(|id| self.catalog.consumer(id).ok()?.row.copy.as_deref());
+        let row = consumer.and_then(|id| self.catalog().consumer(id).ok()?.row.copy.as_deref());
         let Lives(mut own) = self.all_lives(stream)?;
         own.extend(row.iter().flat_map(|row| &row.lives));
         let had = position.lives.last().map_or(0, |life| life.end);
@@ -70,12 +71,12 @@ impl Keeper {
 
     /// Returns all lives that a stream remembers.
     pub(super) fn all_lives(&self, id: StreamId) -> Result<Lives, ApiError> {
-        Ok(Lives([self.catalog.stream(id)?.row.earlier_lives.0.as_slice(), &self.lives(id)?].concat()))
+        Ok(Lives([self.catalog().stream(id)?.row.earlier_lives.0.as_slice(), &self.lives(id)?].concat()))
     }
 
     /// Returns the lives of a stream that a position names, oldest first. The last one is its present life.
     pub(super) fn lives(&self, id: StreamId) -> Result<Vec<Life>, ApiError> {
-        let stream = self.catalog.stream(id)?;
+        let stream = self.catalog().stream(id)?;
         let resumed = &stream.row.resumed;
         // A full list may have forgotten the end of the first life.
         let creation = (resumed.len() < RESUMPTIONS_MAX).then_some(Resumption { seq: 0, ns: 0 });
@@ -85,17 +86,17 @@ impl Keeper {
     }
 
     fn life_id(&self, stream: StreamId, began: Resumption) -> Result<u64, ApiError> {
-        let created_ns = self.catalog.stream(stream)?.row.created_ns;
+        let created_ns = self.catalog().stream(stream)?.row.created_ns;
         let numbers = [stream.0.into(), created_ns, began.seq, began.ns].map(u64::to_le_bytes);
-        Ok(self.catalog.hash(numbers.as_flattened()).high)
+        Ok(self.catalog().hash(numbers.as_flattened()).high)
     }
 
     /// Records at the consumer that a batch names the present life. This record is committed before the batch leaves.
     pub(super) fn serve_life(&mut self, id: ConsumerId, life: u64) -> Result<(), ApiError> {
-        let Some(row) = &mut self.catalog.consumer_mut(id)?.row.copy else { return Ok(()) };
+        let Some(row) = &mut self.catalog_mut().consumer_mut(id)?.row.copy else { return Ok(()) };
         if row.served != life {
             row.served = life;
-            self.cache.touch(id.key(Kind::Consumer, 0));
+            self.touch(id.key(Kind::Consumer, 0));
         }
         Ok(())
     }
@@ -105,10 +106,10 @@ impl Keeper {
     pub(super) fn keep_life(&mut self, id: ConsumerId, from: Continuation) -> Result<(), ApiError> {
         let present = self.lives(id.stream)?.last().map(|life| life.id);
         let Some(life) = from.life.filter(|life| Some(life.id) != present) else { return Ok(()) };
-        let Some(row) = &mut self.catalog.consumer_mut(id)?.row.copy else { return Ok(()) };
+        let Some(row) = &mut self.catalog_mut().consumer_mut(id)?.row.copy else { return Ok(()) };
         if row.lives.last() != Some(&life) {
             row.keep(life);
-            self.cache.touch(id.key(Kind::Consumer, 0));
+            self.touch(id.key(Kind::Consumer, 0));
         }
         Ok(())
     }
@@ -119,15 +120,16 @@ impl Keeper {
         let lives = self.lives(stream)?;
         let (Some(&oldest), Some(&life)) = (lives.first(), lives.last()) else { return Ok(()) };
         if lives.len() >= RESUMPTIONS_MAX {
-            let Lives(earlier) = &mut self.catalog.stream_mut(stream)?.row.earlier_lives;
+            let Lives(earlier) = &mut self.catalog_mut().stream_mut(stream)?.row.earlier_lives;
             earlier.drain(..(earlier.len() + 1).saturating_sub(LIVES_MAX));
             earlier.push(oldest);
         }
-        for consumer in self.catalog.consumers_of_mut(stream) {
-            self.cache.visit(1);
+        let Parts { catalog, cache, .. } = self.parts();
+        for consumer in catalog.consumers_of_mut(stream) {
+            cache.visit(1);
             if let Some(row) = consumer.row.copy.as_mut().filter(|row| row.served == life.id) {
                 row.keep(life);
-                self.cache.touch(consumer.id.key(Kind::Consumer, 0));
+                cache.touch(consumer.id.key(Kind::Consumer, 0));
             }
         }
         Ok(())

@@ -8,8 +8,9 @@ use glocal_core::jetstream::ApiError;
 
 use super::history::Continuation;
 use super::recount::messages_of;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::Walk;
-use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId, done};
+use crate::keeper::{ConsumerId, Progress, StepError, StreamId, done};
 use crate::protocol::{CopyBatch, Mode, OriginState, Position, Report, Request};
 
 /// Two upper bounds for [`OriginState::kept`].
@@ -24,10 +25,10 @@ pub(super) struct Kept {
     last: u64,
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Returns the origin's state for any batch of a run, or `None` if the copy cannot read one.
     pub(super) fn origin_state(&self, stream: StreamId, number: u64) -> Result<Option<OriginState>, ApiError> {
-        let clock_ns = self.aging_ns(self.catalog.stream(stream)?);
+        let clock_ns = self.catalog().stream(stream)?.aging_ns(self.clock());
         Ok((number & Request::TAKES_OUTLOOK != 0).then(|| OriginState { clock_ns, ..OriginState::default() }))
     }
 
@@ -44,7 +45,7 @@ impl Keeper {
         let Some(mut origin_state) = self.origin_state(id.stream, batch.number)? else { return Ok(()) };
         origin_state.gaps = gaps;
         origin_state.kept = kept.map(|kept| kept.sequences.min(kept.messages));
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let Some(row) = &consumer.row.copy else { return Ok(()) };
         let deletions = &row.deletions;
         let is_reported = batch.position.report == Report { id: deletions.report, is_partial: false };
@@ -60,7 +61,7 @@ impl Keeper {
 
     /// Begins to compute `OriginState::kept`, once the consumer is at the beginning of its run. Returns `None` if the copy has no use for it.
     pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());
         let row = consumer.row.copy.as_ref().filter(|row| row.mode != Mode::Bucket);
         let (Some(position), Some(row), Some(life)) = (position, row, from.life) else { return Ok(None) };
@@ -79,10 +80,11 @@ impl Keeper {
     /// Takes the messages of later lives out of the count.
     pub(super) fn count_kept(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let spans = self.spans(id.stream)?;
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut()).filter(|kept| kept.next <= kept.last);
         let Some(Kept { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
-        done!(Walk::new(spans, &consumer.filters, *last).counting().run(&mut self.cache, next, |met| {
+        done!(Walk::new(spans, &consumer.filters, *last).counting().run(cache, next, |met| {
             *messages = messages.saturating_sub(messages_of(&met));
             true
         })?);

@@ -11,8 +11,9 @@ use glocal_core::jetstream::ApiError;
 use super::history::Continuation;
 use super::run::Cursor;
 use crate::keeper::consuming::consumer::Consumer;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::{Matched, Walk};
-use crate::keeper::{ConsumerId, Keeper, Progress, StepError, done};
+use crate::keeper::{ConsumerId, Progress, StepError, done};
 use crate::protocol::{Horizon, Position, Request};
 
 /// Search of the sequences after a filtered copy's horizon.
@@ -64,10 +65,10 @@ impl Consumer {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Returns the cursor of a run whose consumer stands at its beginning.
     pub(super) fn first_cursor(&self, id: ConsumerId, from: Continuation) -> Result<Cursor, ApiError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let unsent = consumer.position.pending;
         let cursor = Cursor { through: consumer.position.looked, unsent, ..Cursor::default() };
         if consumer.has_count(from) {
@@ -75,7 +76,7 @@ impl Keeper {
             return Ok(Cursor { accounted: position.map_or(0, |position| position.match_count.messages), ..cursor });
         }
 
-        let stream = self.catalog.stream(id.stream)?;
+        let stream = self.catalog().stream(id.stream)?;
         let last = stream.state.last;
         let had = from.after.max(stream.row.config.first_seq.saturating_sub(1));
         let cursor = Cursor { accounted: consumer.position.delivery, ..cursor };
@@ -92,22 +93,19 @@ impl Keeper {
     /// Makes one step of the search. Limits delete the oldest messages, so it looks at the later ones, which stay meanwhile.
     pub(super) fn search_gaps(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let spans = self.spans(id.stream)?;
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         let Some(run) = consumer.run.as_deref_mut() else { return Ok(Progress::Done(())) };
         let Some(cursor) = &mut run.cursor else { return Ok(Progress::Done(())) };
         let Some(recount) = &mut cursor.recount else { return Ok(Progress::Done(())) };
         let Recount { awaited, kept, gaps, next_matching, next, last } = recount;
         if *awaited > 0 {
-            done!(Walk::new(spans, &consumer.filters, *last).counting().run(
-                &mut self.cache,
-                next_matching,
-                |met| {
-                    *kept = kept.saturating_sub(messages_of(&met));
-                    true
-                }
-            )?);
+            done!(Walk::new(spans, &consumer.filters, *last).counting().run(cache, next_matching, |met| {
+                *kept = kept.saturating_sub(messages_of(&met));
+                true
+            })?);
         }
-        done!(Walk::new(spans, &[], *last).counting().run(&mut self.cache, next, |met| {
+        done!(Walk::new(spans, &[], *last).counting().run(cache, next, |met| {
             *gaps = gaps.saturating_sub(messages_of(&met));
             true
         })?);

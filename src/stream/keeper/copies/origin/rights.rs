@@ -8,8 +8,9 @@ use glocal_core::name::RawFilter;
 
 use super::unreadable;
 use crate::config::literal;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reach::check_filters_in;
-use crate::keeper::{Keeper, Rights, StreamId};
+use crate::keeper::{Rights, StreamId};
 use crate::protocol::Request;
 
 /// Estimated memory of a filter besides its text, in bytes.
@@ -47,7 +48,7 @@ impl Creator {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Returns the present rights of a copy's creator, if it may use the consumer `name`, read its messages and store them.
     pub(super) fn creator_rights(
         &mut self,
@@ -59,16 +60,17 @@ impl Keeper {
         if !creator.sender.is_store() {
             return Err(ApiError::not_permitted());
         }
-        let stream = self.catalog.stream(stream)?;
+        let Parts { catalog, cache, sites, .. } = self.parts();
+        let stream = catalog.stream(stream)?;
         let origin = &stream.row.config.name;
         let read = if filters.is_empty() { &*stream.filters } else { filters };
         let written = if creator.renamed.is_empty() { read } else { &creator.renamed };
-        self.cache.visit(4 * (2 + read.len() + written.len()));
+        cache.visit(4 * (2 + read.len() + written.len()));
 
         let rights = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
         check_filters_in(stream, &*rights, read).map_err(|_| creator.forbidden("read all subjects that it copies"))?;
         // In the form of a site, the name also meets the rules that keep an agent from this site.
-        let creation = self.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
+        let creation = sites.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
         let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");
         for (action, subject) in [("create a consumer", creation), ("acknowledge messages", acknowledgement)] {
             if !literal(&subject).is_some_and(|subject| rights.may_write(subject)) {
@@ -83,7 +85,7 @@ impl Keeper {
 
     /// Returns the present rights of a mirror's client, if it could purge the stream `origin` itself.
     pub(super) fn purger_rights(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Rights>, ApiError> {
-        let purge = self.own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
+        let purge = self.sites().own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
         let may_purge = |rights: &Arc<dyn Rights>| literal(&purge).is_some_and(|purge| rights.may_write(purge));
         client.sender.of_agent(&client.name).filter(may_purge).ok_or_else(|| {
             let reason = format!("permission denied: a purge through a mirror needs the right to write '{purge}'");

@@ -12,50 +12,51 @@ use serde_json::json;
 use super::run::{Cursor, Draft, Run, answers};
 use crate::clock::earliest;
 use crate::config::{Retention, limit};
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::publishing::headers::without;
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::publishing::room::Shape;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::requests::answers::error_json;
-use crate::keeper::{Address, Answer, ConsumerId, Keeper, Progress, Rights, StepError, done};
+use crate::keeper::{Address, Answer, ConsumerId, Progress, Rights, StepError, done};
 use crate::protocol::{CopyBatch, Life, MatchCount, Message, Mode, Position, Report, Request};
 use crate::rows::{Entry, Stored};
 
-/// Cost of the encoding of a batch without contents, see [`Keeper::take_cost`].
+/// Cost of the encoding of a batch without contents, see [`crate::keeper::Keeper::take_cost`].
 const BATCH_COST: u64 = 256;
 
-impl Keeper {
+impl Copies<'_> {
     /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the run.
     pub(in crate::keeper) fn maintain_copy(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let result = match self.serve_run(id) {
             Err(StepError::Refused(error)) => {
-                if let Some(run) = self.catalog.consumer_mut(id)?.run.take() {
+                if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take() {
                     let refusal = json!({ "error": error_json(&error) }).to_string();
                     // The refusal must not overtake the batches before it.
-                    self.output.answers.push(Answer { is_delivery: true, ..Answer::plain(run.to, refusal) });
+                    self.send(Answer { is_delivery: true, ..Answer::plain(run.to, refusal) });
                 }
                 Ok(Progress::Done(None))
             }
             result => result,
         };
-        self.catalog.recount(id);
+        self.catalog_mut().recount(id);
         result
     }
 
     fn serve_run(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
-        let now = self.now;
-        let Some(run) = &self.catalog.consumer(id)?.run else { return Ok(Progress::Done(None)) };
+        let now = self.now();
+        let Some(run) = &self.catalog().consumer(id)?.run else { return Ok(Progress::Done(None)) };
         let Run { confirmed, ends_at, from, cursor, .. } = **run;
-        let is_congested = self.flow.is_congested(run.to.origin);
+        let is_congested = self.is_congested(run.to.origin);
         done!(self.follow_confirmation(id, confirmed)?);
         if ends_at <= now {
-            if let Some(run) = self.catalog.consumer_mut(id)?.run.take().filter(|run| run.may_rest()) {
-                self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+            if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take().filter(|run| run.may_rest()) {
+                self.send_all(run.interruption(self.quota().payload_bytes));
             }
             return Ok(Progress::Done(None));
         }
         if is_congested {
-            self.agenda.blocked.insert(id);
+            self.agenda_mut().blocked.insert(id);
             return Ok(Progress::Done(Some(ends_at)));
         }
         if let (Some(from), None) = (from, cursor) {
@@ -89,18 +90,19 @@ impl Keeper {
     }
 
     pub(super) fn served_run(&mut self, id: ConsumerId) -> Result<&mut Run, ApiError> {
-        self.catalog.consumer_mut(id)?.run.as_deref_mut().ok_or_else(ApiError::consumer_not_found)
+        self.catalog_mut().consumer_mut(id)?.run.as_deref_mut().ok_or_else(ApiError::consumer_not_found)
     }
 
     fn cursor_mut(&mut self, id: ConsumerId) -> Result<&mut Cursor, ApiError> {
-        self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)
+        self.catalog_mut().consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)
     }
 
     /// Moves the cursor over the next matching message.
     fn pass_unsent(&mut self, id: ConsumerId, seq: u64) -> Result<(), ApiError> {
-        let cursor = self.catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let cursor = catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)?;
         cursor.through = seq;
-        cursor.unsent = self.cache.lowered(cursor.unsent, 1);
+        cursor.unsent = cache.lowered(cursor.unsent, 1);
         Ok(())
     }
 
@@ -131,7 +133,7 @@ impl Keeper {
     fn add_message(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let Some(entry) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
         let seq = entry.seq;
-        if self.catalog.consumer(id)?.is_of_source() && self.is_schedule(id.stream, &entry)? {
+        if self.catalog().consumer(id)?.is_of_source() && self.is_schedule(id.stream, &entry)? {
             self.pass_unsent(id, seq)?;
             self.cursor_mut(id)?.schedules += 1;
             return Ok(Progress::Done(()));
@@ -168,12 +170,12 @@ impl Keeper {
 
     /// Removes the origin from a message for a copy of release 0.8.0, if that is a source or could find the message too large.
     fn fitted_to_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         if consumer.run.as_ref().is_some_and(|run| run.number & Request::TAKES_ORIGIN != 0) {
             return Ok(message);
         }
-        let bytes_max = limit(self.catalog.stream(id.stream)?.row.config.max_msg_size).unwrap_or(u64::MAX);
-        let fits = Shape::of(&message).content_bytes <= bytes_max.min(self.quota.payload_bytes.into());
+        let bytes_max = limit(self.catalog().stream(id.stream)?.row.config.max_msg_size).unwrap_or(u64::MAX);
+        let fits = Shape::of(&message).content_bytes <= bytes_max.min(self.quota().payload_bytes.into());
         if fits && !consumer.is_of_source() {
             return Ok(message);
         }
@@ -185,16 +187,17 @@ impl Keeper {
         let spans = self.spans(id.stream)?;
         let last = self.state(id.stream)?.last;
         let through = self.cursor_mut(id)?.through;
-        let consumer = self.catalog.consumer(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer(id)?;
         let mut next = consumer.next_match.max(through + 1);
-        let found = Walk::new(spans, &consumer.filters, last).find(&mut self.cache, &mut next)?;
+        let found = Walk::new(spans, &consumer.filters, last).find(cache, &mut next)?;
         self.cursor_mut(id)?.through = next - 1;
         Ok(found)
     }
 
     /// Leaves out a message that cannot be read, so that it counts as missed. Damage must not make a stream delete it.
     fn pass_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
-        let config = &self.catalog.stream(id.stream)?.row.config;
+        let config = &self.catalog().stream(id.stream)?.row.config;
         if config.retention == Retention::Limits {
             self.pass_unsent(id, seq)?;
             return Ok(());
@@ -212,7 +215,7 @@ impl Keeper {
             return Ok(Arc::clone(rights));
         }
         let creator = Arc::clone(&run.creator);
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let name = consumer.row.config.name.clone();
         let filters = Arc::clone(&consumer.filters);
         let rights = self.creator_rights(id.stream, &name, &filters, &creator)?;
@@ -223,13 +226,13 @@ impl Keeper {
     fn send_draft(&mut self, id: ConsumerId) -> Result<(), StepError> {
         self.draft_rights(id)?;
         let position = self.next_position(id)?;
-        let is_bucket = self.catalog.consumer(id)?.is_of_bucket_mirror();
+        let is_bucket = self.catalog().consumer(id)?.is_of_bucket_mirror();
         let cursor = self.cursor_mut(id)?;
         let Cursor { unsent, accounted, uncounted, .. } = *cursor;
         *cursor =
             Cursor { through: position.through, accounted: position.match_count.messages, uncounted: 0, ..*cursor };
 
-        let now = self.now;
+        let now = self.now();
         let run = self.served_run(id)?;
         let Draft { messages, deleted, bytes, is_full, .. } = std::mem::take(&mut run.draft);
         // Deletions that make room can lie beyond the position, where the mirror has nothing.
@@ -249,7 +252,7 @@ impl Keeper {
             restart: run.from.take().and_then(|from| from.restart),
             lag: unsent,
             missed: if is_bucket { 0 } else { missed },
-            upstream: self.upstream(id.stream),
+            upstream: self.view().upstream(id.stream),
             messages,
             deleted,
             origin_state: None,
@@ -262,9 +265,10 @@ impl Keeper {
         let Cursor { through, unsent, schedules, .. } = *self.cursor_mut(id)?;
         let through = if unsent == 0 { through.max(self.state(id.stream)?.last) } else { through };
         let lives = self.lives_through(id, through)?;
-        let erased = self.catalog.consumer_mut(id)?.serve_erased(&mut self.cache);
+        let Parts { catalog, cache, .. } = self.parts();
+        let erased = catalog.consumer_mut(id)?.serve_erased(cache);
 
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Err(ApiError::damaged()) };
         let report = match &run.position {
             _ if run.draft.ends_report || !run.draft.deleted.is_empty() => {
@@ -282,7 +286,7 @@ impl Keeper {
     }
 
     fn with_horizon(&self, id: ConsumerId, mut position: Position) -> Result<Position, ApiError> {
-        if let Some(horizon) = self.catalog.consumer(id)?.next_horizon(self.state(id.stream)?.last) {
+        if let Some(horizon) = self.catalog().consumer(id)?.next_horizon(self.state(id.stream)?.last) {
             position.set_horizon(horizon);
         }
         Ok(position)
@@ -298,7 +302,7 @@ impl Keeper {
     /// Answers a request while the window is full, with a batch without contents.
     fn send_sign_of_life(&mut self, id: ConsumerId) -> Result<(), StepError> {
         let unsent = self.cursor_mut(id)?.unsent;
-        let now = self.now;
+        let now = self.now();
         let run = self.served_run(id)?;
         run.answers_at = None;
         let Some(before) = run.position.clone() else { return Ok(()) };
@@ -317,7 +321,7 @@ impl Keeper {
             previous,
             position,
             lag,
-            upstream: self.upstream(id.stream),
+            upstream: self.view().upstream(id.stream),
             ..CopyBatch::default()
         };
         self.send_of_run(id, batch)
@@ -327,19 +331,19 @@ impl Keeper {
         let run = self.served_run(id)?;
         let (to, before) = (run.to.clone(), run.position.replace(batch.position.clone()));
         self.add_origin_state(id, before.as_ref(), &mut batch)?;
-        let (quota, now) = (self.quota, self.now);
+        let (quota, now) = (self.quota(), self.now());
         let run = self.served_run(id)?;
         let parts = run.encode(&batch, &quota, now);
         let cost = run.packer.take_cost();
-        self.cache.cost += cost;
+        self.charge(cost);
         self.answer_copy(&to, &batch, parts);
         Ok(())
     }
 
     pub(super) fn answer_copy(&mut self, to: &Address, batch: &CopyBatch, parts: Vec<Bytes>) {
         // The reads have paid for the messages.
-        self.cache.cost += BATCH_COST;
-        self.cache.visit(batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.lives.0.len()));
-        self.output.answers.extend(answers(to, parts));
+        self.charge(BATCH_COST);
+        self.visit(batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.lives.0.len()));
+        self.send_all(answers(to, parts));
     }
 }

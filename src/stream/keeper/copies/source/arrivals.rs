@@ -4,7 +4,8 @@
 //! unpacks it. All later batches wait behind it.
 
 use super::{Run, batch_bytes};
-use crate::keeper::{Keeper, SourceId};
+use crate::keeper::SourceId;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::protocol::{CopyBatch, Packed, Request};
 
 #[derive(Debug)]
@@ -56,18 +57,19 @@ impl Run {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Moves the first arrival of a copy into its queue.
     pub(super) fn take_arrival(&mut self, id: SourceId) {
         // Decoded messages take more memory than their batch has reserved.
-        let has_room = self.sources.held_bytes <= self.held_bytes_max();
-        let Some(run) = self.sources.source_mut(id).ok().and_then(|source| source.run_mut()) else { return };
+        let has_room = self.sources().held_bytes <= self.held_bytes_max();
+        let Parts { cache, sources, .. } = self.parts();
+        let Some(run) = sources.source_mut(id).ok().and_then(|source| source.run_mut()) else { return };
         let Some(arrival) = run.arrivals.pop_front() else { return };
         run.batch_bytes -= arrival.bytes();
         let batch = match arrival {
             Arrival::Plain(batch) => Some(*batch),
             Arrival::Packed(packed) if has_room || run.batches.is_empty() => {
-                self.cache.cost += packed.cost();
+                cache.cost += packed.cost();
                 CopyBatch::unpack(&packed).filter(|batch| batch.number == run.number)
             }
             Arrival::Packed(_) => {
@@ -81,6 +83,6 @@ impl Keeper {
         }
         // The next step hears the origin's clock.
         run.has_news = true;
-        self.sources.recount(id);
+        sources.recount(id);
     }
 }

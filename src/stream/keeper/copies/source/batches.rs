@@ -20,11 +20,12 @@ use super::{Activity, Fault, Plan, Source, batch_bytes};
 use crate::clock::text_of;
 use crate::config::Transform;
 use crate::keeper::bounds::expiry::Ttl;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::copies::path::{Path, PathVerdict};
 use crate::keeper::gate::Stop;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
-use crate::keeper::{CopyState, Keeper, Owner, Progress, Sites, SourceId, StepError, done};
+use crate::keeper::{CopyState, Owner, Progress, Sites, SourceId, StepError, done};
 use crate::key::Kind;
 use crate::protocol::{CopyBatch, Message, Mode, Position, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
@@ -70,11 +71,11 @@ impl Source {
     }
 }
 
-impl Keeper {
+impl Copies<'_> {
     /// Makes one step in the first batch of a copy.
     pub(super) fn store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         let result = self.try_next(id);
-        self.sources.recount(id);
+        self.sources_mut().recount(id);
         if let Err(StepError::Refused(error)) = result {
             // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
             let state = if error.is(ErrorKind::NotPermitted) { CopyState::Refused } else { CopyState::Failed };
@@ -85,7 +86,7 @@ impl Keeper {
     }
 
     fn try_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
-        let source = self.sources.source(id)?;
+        let source = self.sources().source(id)?;
         let plan = source.plan.clone().ok_or_else(ApiError::bad_request)?;
         let (batch, index) = source.current()?;
         let message = batch.messages.get(index).cloned();
@@ -95,7 +96,7 @@ impl Keeper {
         }
 
         if let Some(message) = message {
-            let message = self.check_copied(self.sources.source(id)?.store(&self.sites), message)?;
+            let message = self.sites().check_copied(self.sources().source(id)?.store(self.sites()), message)?;
             match done!(self.store_copied(id, &plan, &message)?) {
                 Outcome::Full(shape, error) => return self.block(id, shape, &error),
                 Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),
@@ -103,7 +104,7 @@ impl Keeper {
             }
         } else if let Some(range) = range.filter(|_| plan.mode == Mode::Bucket) {
             done!(self.delete_range(id.stream, &range)?);
-            self.sources.source_mut(id)?.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
+            self.sources_mut().source_mut(id)?.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
         } else {
             self.finish_batch(id)?;
         }
@@ -115,9 +116,9 @@ impl Keeper {
         if self.succeed_renamed(id)? {
             return Ok(false);
         }
-        let own = self.full_name(id.stream)?;
+        let own = self.view().full_name(id.stream)?;
         let last = self.state(id.stream)?.last;
-        let source = self.sources.source_mut(id)?;
+        let source = self.sources_mut().source_mut(id)?;
         let (batch, _) = source.current()?;
         if !batch.follows(source.row.position.as_ref()) {
             let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
@@ -130,7 +131,8 @@ impl Keeper {
         }
 
         let lost = if plan.mode == Mode::Bucket { 0 } else { self.lost_by_origin(id)? };
-        let source = self.sources.source_mut(id)?;
+        let Parts { sources, sites, .. } = self.parts();
+        let source = sources.source_mut(id)?;
         source.forget_kept();
         let (batch, _) = source.current()?;
         // A mirror whose row was lost has no position, and would get its sequences again.
@@ -139,7 +141,7 @@ impl Keeper {
         let lag = batch.lag.saturating_add(batch.messages.len() as u64);
         source.upstream = batch.upstream.clone();
         if source.upstream.contains(&own) {
-            let reason = format!("detected cycle: '{}' is a mirror of '{own}'", source.origin_name(&self.sites));
+            let reason = format!("detected cycle: '{}' is a mirror of '{own}'", source.origin_name(sites));
             let error = ApiError::new(ErrorKind::CopyLoop, reason);
             self.fail_source(id, Fault { state: CopyState::Loop, error });
             return Ok(false);
@@ -162,7 +164,7 @@ impl Keeper {
 
     /// Returns the number of messages in a copy's lag that the origin has lost by a restore or replacement, as the first batch shows.
     fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
-        let source = self.sources.source(id)?;
+        let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
         let kept = batch.origin_state.as_ref().and_then(|origin_state| origin_state.kept);
         Ok(match (batch.restart, kept) {
@@ -177,7 +179,7 @@ impl Keeper {
     /// Moves the position to the beginning of the first batch, if that has news of lives, of its horizon or of missed messages.
     /// So they count once, even if the stream has no room for the first message.
     fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
-        let source = self.sources.source(id)?;
+        let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
         let is_known = source.row.position.as_ref().is_some_and(|position| {
             position.has_lives_of(&batch.position) && position.horizon() == batch.position.horizon()
@@ -188,8 +190,8 @@ impl Keeper {
             return Ok(());
         }
         self.remember_lives(id)?;
-        self.cache.touch(id.key());
-        let source = self.sources.source_mut(id)?;
+        self.touch(id.key());
+        let source = self.sources_mut().source_mut(id)?;
         let batch = source.run_mut().and_then(|run| run.batches.front_mut()).ok_or_else(ApiError::bad_request)?;
         let position = batch.position_after(0);
         // Each attempt to store the first message checks the batch again.
@@ -200,9 +202,9 @@ impl Keeper {
         source.row.missed = source.row.missed.saturating_add(missed);
         source.row.lag = source.lag;
         if gaps > 0 {
-            let count = self.catalog.stream_mut(id.stream)?.row.maybe_missed.entry(id.number).or_default();
+            let count = self.catalog_mut().stream_mut(id.stream)?.row.maybe_missed.entry(id.number).or_default();
             *count = count.saturating_add(gaps);
-            self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+            self.touch(id.stream.key(Kind::Stream, 0, 0));
         }
         Ok(())
     }
@@ -210,14 +212,14 @@ impl Keeper {
     /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart counts once.
     fn enter_history(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
         self.enter_batch(id, 0)?;
-        self.pause_source(id, self.now);
+        self.pause_source(id, self.now());
         Ok(id)
     }
 
     /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same stream. So a site
     /// that is renamed repeats nothing. Returns true if the copy asks again from there.
     fn succeed_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
-        let source = self.sources.source(id)?;
+        let source = self.sources().source(id)?;
         if source.row.position.is_some() {
             return Ok(false);
         }
@@ -226,16 +228,16 @@ impl Keeper {
             let has_stream = other.row.position.as_ref().is_some_and(|position| position.stream == mark);
             has_stream && other.plan.is_none() && other.row.origin.selection == source.row.origin.selection
         };
-        let former = self.sources.of(id.stream).find(|(_, other)| is_former(other)).map(|(former, _)| former);
-        let Some((former_id, former)) = former.and_then(|id| Some((id, self.sources.remove(id)?))) else {
+        let former = self.sources().of(id.stream).find(|(_, other)| is_former(other)).map(|(former, _)| former);
+        let Some((former_id, former)) = former.and_then(|id| Some((id, self.sources_mut().remove(id)?))) else {
             return Ok(false);
         };
-        self.cache.touch(former_id.key());
-        self.agenda.set(Owner::Source(former_id), None);
+        self.touch(former_id.key());
+        self.agenda_mut().set(Owner::Source(former_id), None);
         self.inherit_entries(former_id, id)?;
         let row = self.source_row_mut(id)?;
         *row = SourceRow { origin: row.origin.clone(), creator: row.creator.clone(), ..former.row };
-        self.pause_source(id, self.now);
+        self.pause_source(id, self.now());
         Ok(true)
     }
 
@@ -250,28 +252,28 @@ impl Keeper {
         if directives.raw(Header::Schedule).is_some() {
             return Ok(Progress::Done(Outcome::Schedule));
         }
-        let source = self.sources.source(id)?;
-        let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(&self.sites));
-        match path.passage(&self.full_name(id.stream)?) {
+        let source = self.sources().source(id)?;
+        let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(self.sites()));
+        match path.passage(&self.view().full_name(id.stream)?) {
             PathVerdict::Open => {}
             PathVerdict::Loop => return Ok(Progress::Done(Outcome::Looped)),
             PathVerdict::TooLong => return Ok(Progress::Done(Outcome::Missed)),
         }
         let name = match &plan.origin.external {
-            Some(_) => format!("{}:{}", plan.origin.name, source.store(&self.sites)),
+            Some(_) => format!("{}:{}", plan.origin.name, source.store(self.sites())),
             None => plan.origin.name.clone(),
         };
         let destination = if transform.renames() { transform.to.as_str() } else { ">" };
         let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
-        let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, &self.sites));
+        let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, self.sites()));
         let headers = path.stamp(&message.headers, &place, origin.ok_or_else(ApiError::bad_request)?);
-        let mut stored = Stored { subject, ns: self.clock.ns, headers, payload: message.payload.clone() };
-        if self.catalog.stream(id.stream)?.row.config.allow_msg_counter
+        let mut stored = Stored { subject, ns: self.clock().ns, headers, payload: message.payload.clone() };
+        if self.catalog().stream(id.stream)?.row.config.allow_msg_counter
             && !done!(self.add_copied_counter(id.stream, &mut stored, &name, &message.subject)?)
         {
             return Ok(Progress::Done(Outcome::Missed));
         }
-        let config = &self.catalog.stream(id.stream)?.row.config;
+        let config = &self.catalog().stream(id.stream)?.row.config;
         let ttl = Ttl::of_copy(&directives, config).map(|ttl| ttl.fit(config, &mut stored.headers));
         let admission = match self.admit_copy(id, stored) {
             Ok(admission) => admission,
@@ -288,18 +290,19 @@ impl Keeper {
 
     /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all the time.
     fn block(&mut self, id: SourceId, shape: Shape, error: &ApiError) -> Result<Progress<Option<Time>>, StepError> {
-        let source = self.sources.source_mut(id)?;
+        let Parts { cache, sources, sites, now, .. } = self.parts();
+        let source = sources.source_mut(id)?;
         let (batch, index) = source.current()?;
         let seq = batch.messages.get(index).map_or(0, |message| message.seq);
-        let origin = source.origin_name(&self.sites);
+        let origin = source.origin_name(sites);
         let description = format!("no room for message {seq} of '{origin}': {}", error.description);
         let was_full = source.fault.is_some() && source.run().is_some_and(|run| !run.has_followed);
         source.fault = Some(Fault { state: CopyState::Full, error: ApiError { description, ..*error } });
 
         let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
-        self.cache.visit(run.batches.len());
+        cache.visit(run.batches.len());
         let lag = run.lag();
-        if was_full || run.blocked_since.get_or_insert(self.now).plus_millis(COPY_IDLE_MS) <= self.now {
+        if was_full || run.blocked_since.get_or_insert(now).plus_millis(COPY_IDLE_MS) <= now {
             // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches again, so
             // large ones make it rare.
             let pause_ms = if run.is_metered() {
@@ -307,18 +310,18 @@ impl Keeper {
             } else {
                 (COPY_FULL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64).clamp(COPY_IDLE_MS, COPY_FULL_MS)
             };
-            source.activity = Activity::Full(shape, self.now.plus_millis(pause_ms));
+            source.activity = Activity::Full(shape, now.plus_millis(pause_ms));
         }
         source.lag = lag;
         self.save_lag(id);
-        Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))))
+        Ok(Progress::Done(Some(now.plus_millis(COPY_ROOM_MS))))
     }
 
     /// Moves the position past the next message of the first batch.
     fn pass_message(&mut self, id: SourceId, outcome: &Outcome) -> Result<(), ApiError> {
         self.open_batch(id)?;
-        self.cache.touch(id.key());
-        let source = self.sources.source_mut(id)?;
+        self.touch(id.key());
+        let source = self.sources_mut().source_mut(id)?;
         let (batch, index) = source.current()?;
         source.row.position = batch.position_after(index + 1);
         source.lag = source.lag.saturating_sub(1);
@@ -338,7 +341,7 @@ impl Keeper {
 
     /// Notes progress. The step that moves the position into a batch also counts its missed messages, once.
     fn open_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
-        let source = self.sources.source_mut(id)?;
+        let source = self.sources_mut().source_mut(id)?;
         source.fault = None;
         source.refusals = 0;
         source.fruitless_runs = 0;
@@ -356,20 +359,21 @@ impl Keeper {
 
     /// Takes the position after the first batch, and confirms it. An idle copy changes no row.
     fn finish_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
+        let now = self.now();
         self.open_batch(id)?;
         let messages = self.state(id.stream)?.messages;
-        let source = self.sources.source_mut(id)?;
+        let source = self.sources_mut().source_mut(id)?;
         let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
         let batch = run.batches.pop_front().ok_or_else(ApiError::bad_request)?;
         run.batch_bytes -= batch_bytes(&batch);
         run.done = 0;
         // The origin may have waited for this confirmation, so its silence until now says nothing.
-        run.answered_at = Some(self.now);
+        run.answered_at = Some(now);
         let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
-        run.repeats_at = self.now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
+        run.repeats_at = now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
         let has_moved = source.row.position.as_ref() != Some(&batch.position);
         let has_news = has_moved || batch.lag > 0;
-        let rests = source.run_mut().is_some_and(|run| run.rests_after(has_news, self.now));
+        let rests = source.run_mut().is_some_and(|run| run.rests_after(has_news, now));
         source.lag = batch.lag;
         source.has_surplus =
             batch.origin_state.and_then(|origin_state| origin_state.holds).is_some_and(|holds| messages > holds);
@@ -377,7 +381,7 @@ impl Keeper {
             self.source_row_mut(id)?.position = Some(batch.position);
         }
         self.save_lag(id);
-        self.sources.recount(id);
+        self.sources_mut().recount(id);
         if rests { Ok(()) } else { self.send_request(id, Want::Messages) }
     }
 
@@ -385,16 +389,16 @@ impl Keeper {
     fn count_restart(&mut self, id: SourceId, restart: Restart) -> Result<(), ApiError> {
         let row = self.source_row_mut(id)?;
         row.restarts = row.restarts.saturating_add(1);
-        let source = self.sources.source(id)?;
-        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let source = self.sources().source(id)?;
+        let stream = &self.catalog().stream(id.stream)?.row.config.name;
         let facts = json!({
             "type": "io.glocal.advisory.v1.copy_restarted",
-            "id": format!("{}-{}-{}-restarted", id.number, source.row.restarts, self.clock.ns),
-            "timestamp": text_of(self.clock.ns),
+            "id": format!("{}-{}-{}-restarted", id.number, source.row.restarts, self.clock().ns),
+            "timestamp": text_of(self.clock().ns),
             "stream": stream,
-            "site": self.sites.own_name(),
+            "site": self.sites().own_name(),
             "origin": source.row.origin.stream,
-            "origin_site": source.store(&self.sites),
+            "origin_site": source.store(self.sites()),
             "reason": restart.code(),
             "restarts": source.row.restarts,
         });

@@ -8,19 +8,20 @@ use std::collections::BTreeSet;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ORIGIN_LIVES_MAX, RESUMPTIONS_MAX};
 
-use crate::keeper::{Keeper, SourceId};
+use crate::keeper::SourceId;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::key::Kind;
 use crate::protocol::{Life, Lives, Restart};
 
-impl Keeper {
+impl Copies<'_> {
     /// Returns true if the stream has an entry for the lives of a copy, see [`crate::rows::StreamRow::origin_lives`].
     pub(super) fn knows_lives(&self, id: SourceId) -> Result<bool, ApiError> {
-        Ok(self.catalog.stream(id.stream)?.row.origin_lives.contains_key(&id.number))
+        Ok(self.catalog().stream(id.stream)?.row.origin_lives.contains_key(&id.number))
     }
 
     /// Remembers the lives in the first batch of a copy, if they are new. The position must move into this batch in the same step.
     pub(super) fn remember_lives(&mut self, id: SourceId) -> Result<(), ApiError> {
-        let source = self.sources.source(id)?;
+        let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
         let is_known = source.row.position.as_ref().is_some_and(|position| position.has_lives_of(&batch.position));
         if is_known && self.knows_lives(id)? {
@@ -28,47 +29,48 @@ impl Keeper {
         }
         let all = batch.origin_state.as_ref().map_or(&[][..], |origin_state| &origin_state.lives.0);
         let (earlier, _) = all.split_at(all.len().saturating_sub(batch.position.lives.len()));
-        let copies: BTreeSet<_> = self.sources.of(id.stream).map(|(id, _)| id.number).collect();
-        self.cache.visit(copies.len() + all.len());
+        let copies: BTreeSet<_> = self.sources().of(id.stream).map(|(id, _)| id.number).collect();
         // A life that is left out makes a restore repeat only the messages since the one before it.
         let step = (earlier.len() * copies.len()).div_ceil(ORIGIN_LIVES_MAX).max(1);
         let lives = Lives(earlier.iter().step_by(step).copied().collect());
+        self.visit(copies.len() + all.len());
 
-        let row = &mut self.catalog.stream_mut(id.stream)?.row;
+        let row = &mut self.catalog_mut().stream_mut(id.stream)?.row;
         if row.origin_lives.get(&id.number) != Some(&lives) {
             row.maybe_missed.retain(|number, _| copies.contains(number));
             row.origin_lives.retain(|number, _| copies.contains(number));
             row.origin_lives.insert(id.number, lives);
-            self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+            self.touch(id.stream.key(Kind::Stream, 0, 0));
         }
         Ok(())
     }
 
     /// Moves the remembered lives and the count of possibly missed messages from the copy `former` to its successor.
     pub(super) fn inherit_entries(&mut self, former: SourceId, id: SourceId) -> Result<(), ApiError> {
-        let row = &mut self.catalog.stream_mut(id.stream)?.row;
+        let row = &mut self.catalog_mut().stream_mut(id.stream)?.row;
         if let Some(lives) = row.origin_lives.remove(&former.number) {
             row.origin_lives.insert(id.number, lives);
         }
         if let Some(count) = row.maybe_missed.remove(&former.number) {
             row.maybe_missed.insert(id.number, count);
         }
-        self.cache.touch(id.stream.key(Kind::Stream, 0, 0));
+        self.touch(id.stream.key(Kind::Stream, 0, 0));
         Ok(())
     }
 
     /// Puts a common life into the position, if the first batch shows an origin that has none of it. Returns true if the copy asks again.
     pub(super) fn recall_life(&mut self, id: SourceId) -> Result<bool, ApiError> {
-        let source = self.sources.source(id)?;
+        let Parts { catalog, cache, sources, .. } = self.parts();
+        let source = sources.source(id)?;
         let (batch, _) = source.current()?;
         let origin_state = batch.origin_state.as_ref().filter(|_| batch.restart == Some(Restart::Restored));
-        let remembered = self.catalog.stream(id.stream)?.row.origin_lives.get(&id.number);
+        let remembered = catalog.stream(id.stream)?.row.origin_lives.get(&id.number);
         let (Some(origin_state), Some(Lives(remembered)), Some(position)) =
             (origin_state, remembered, &source.row.position)
         else {
             return Ok(false);
         };
-        self.cache.visit(4 * (origin_state.lives.0.len() + remembered.len()));
+        cache.visit(4 * (origin_state.lives.0.len() + remembered.len()));
         let own: BTreeSet<_> = origin_state.lives.0.iter().map(|life| life.id).collect();
         let is_common = |life: &&Life| own.contains(&life.id);
         let latest = position.lives.last().filter(|_| !position.lives.iter().any(|life| is_common(&life)));
@@ -79,7 +81,7 @@ impl Keeper {
             position.lives.drain(..(position.lives.len() + 1).saturating_sub(RESUMPTIONS_MAX));
             position.lives.insert(0, common);
         }
-        self.pause_source(id, self.now);
+        self.pause_source(id, self.now());
         Ok(true)
     }
 }

@@ -12,9 +12,11 @@ use glocal_core::site::{ALL_SITES, site_form};
 
 use super::{Fault, Plan, SOURCE_BYTES, Source};
 use crate::config::{Origin, StreamConfig, Transform};
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::gate::name_of;
 use crate::keeper::requests::draft::Draft;
-use crate::keeper::{CopyState, Keeper, Owner, Rights, Sites, SourceId, StreamId};
+use crate::keeper::state::catalog::Catalog;
+use crate::keeper::{CopyState, Owner, Rights, Sites, SourceId, StreamId};
 use crate::protocol::{Mode, Start, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
@@ -24,26 +26,16 @@ struct Wanted {
     keys: Vec<OriginKey>,
 }
 
-impl Keeper {
-    /// Tells the keeper its own store and the tenant's sites. The sources for all sites follow in later steps.
-    pub(crate) fn set_sites(&mut self, sites: Sites) {
-        if self.sites == sites {
-            return;
-        }
-        let before = std::mem::replace(&mut self.sites, sites);
-        if self.sites.confinement.is_some() {
-            self.end_unwarranted_runs(&before);
+impl Copies<'_> {
+    /// Plans the work after a change of the sites. The sources for all sites follow in later steps.
+    pub(in crate::keeper::copies) fn follow_sites(&mut self, before: &Sites) {
+        if self.sites().confinement.is_some() {
+            self.end_unwarranted_runs(before);
         }
         self.plan_definitions();
-        for stream in self.copying_streams() {
-            self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);
+        for stream in self.catalog().copying_streams() {
+            self.wake(Owner::Source(SourceId::planner(stream)), self.now());
         }
-    }
-
-    /// Returns the streams that have sources or are mirrors.
-    pub(in crate::keeper) fn copying_streams(&self) -> Vec<StreamId> {
-        let streams = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
-        streams.filter(|(_, stream)| stream.row.config.is_copy()).map(|(id, _)| *id).collect()
     }
 
     /// Checks the origins in a request against the tenant's stores and streams, and against the rights of the sender. `old` is the
@@ -58,18 +50,19 @@ impl Keeper {
         if !config.is_copy() {
             return Ok(());
         }
-        let before: Vec<_> = old.into_iter().flat_map(|id| self.sources.of(id)).map(|(_, source)| source).collect();
+        let before: Vec<_> = old.into_iter().flat_map(|id| self.sources().of(id)).map(|(_, source)| source).collect();
         let known: BTreeSet<_> = before.iter().map(|source| &source.row.origin).collect();
         let mut keys = BTreeSet::new();
         for origin in config.origins() {
             let is_new = !known.contains(&self.key_of(origin, origin.store()));
-            if let Some(store) = origin.store().filter(|store| is_new && *store != ALL_SITES && !self.sites.has(store))
+            if let Some(store) =
+                origin.store().filter(|store| is_new && *store != ALL_SITES && !self.sites().has(store))
             {
                 return Err(ApiError::unknown_site(store));
             }
             if is_new {
                 self.check_creator(config, origin, rights)?;
-                origin.store().map_or(Ok(()), |store| self.check_served(config, store, rights))?;
+                origin.store().map_or(Ok(()), |store| self.sites().check_served(config, store, rights))?;
             }
             if !self.keys_of(config, origin).into_iter().all(|key| keys.insert(key)) {
                 return Err(ApiError::duplicate_source());
@@ -82,7 +75,7 @@ impl Keeper {
         if let added_bytes @ 1.. = self.added_source_bytes(config, old) {
             self.check_memory(added_bytes)?;
         }
-        self.cache.visit(8 * keys.len());
+        self.visit(8 * keys.len());
         self.check_repeats(config, old)?;
         self.check_loop(draft, config)
     }
@@ -90,14 +83,14 @@ impl Keeper {
     /// Returns the memory that the copies of a configuration take in addition to those of the stream `old`, in bytes.
     pub(in crate::keeper) fn added_source_bytes(&self, config: &StreamConfig, old: Option<StreamId>) -> u64 {
         let wanted: usize = config.origins().map(|origin| self.keys_of(config, origin).len()).sum();
-        wanted.saturating_sub(old.map_or(0, |id| self.sources.of(id).count())) as u64 * SOURCE_BYTES
+        wanted.saturating_sub(old.map_or(0, |id| self.sources().of(id).count())) as u64 * SOURCE_BYTES
     }
 
     /// Refuses a new entry that would store messages a second time: beside another entry, or after one that it replaces.
     fn check_repeats(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
         let before = old.map(|id| self.plans(id)).transpose()?.unwrap_or_default();
         let has_copied = |earlier: &&Wanted| {
-            let mut sources = old.into_iter().flat_map(|id| self.sources.of(id)).map(|(_, source)| source);
+            let mut sources = old.into_iter().flat_map(|id| self.sources().of(id)).map(|(_, source)| source);
             sources.any(|source| {
                 source.row.copied > 0 && source.plan.as_ref().is_some_and(|plan| plan.index == earlier.plan.index)
             })
@@ -105,9 +98,9 @@ impl Keeper {
         let used: Vec<_> = before.iter().filter(has_copied).map(|earlier| &earlier.plan).collect();
         let entries = config.origins().map(|origin| Ok((origin, origin.transforms()?)));
         let entries = entries.collect::<Result<Vec<_>, ApiError>>()?;
-        self.cache.visit(entries.iter().map(|(_, rules)| rules.len()).sum::<usize>().pow(2) / 4);
+        self.visit(entries.iter().map(|(_, rules)| rules.len()).sum::<usize>().pow(2) / 4);
 
-        let own = self.sites.own_name();
+        let own = self.sites().own_name();
         for (index, (origin, rules)) in entries.iter().enumerate() {
             if before.iter().any(|earlier| earlier.plan.origin == **origin) {
                 continue;
@@ -150,7 +143,7 @@ impl Keeper {
                 return refusal(format!("write '{}'{hint}", transform.to));
             }
         }
-        let consumer = consumer_name(self.sites.own_name(), &config.name, origin.selection());
+        let consumer = consumer_name(self.sites().own_name(), &config.name, origin.selection());
         let creation = format!("$JS.API.CONSUMER.CREATE.{}.{consumer}", origin.name);
         let acknowledgement = format!("{ACK_PREFIX}{}.{consumer}.1.1.1.1.0", origin.name);
         // A rule can keep an agent from one site. With all sites, only this site refuses its copy.
@@ -167,7 +160,8 @@ impl Keeper {
     /// Refuses a stream that copies itself, or that would close a circle of unfiltered copies within this store. No store sees the
     /// configurations of another one, so other circles show in their messages, see `path`.
     fn check_loop(&mut self, draft: &Draft, config: &StreamConfig) -> Result<(), ApiError> {
-        let own = self.sites.own_name();
+        let Parts { catalog, cache, sites, .. } = self.parts();
+        let own = sites.own_name();
         let is_local = |origin: &&Origin| origin.store().is_none_or(|store| store == own);
         let is_whole = |origin: &&Origin| origin.rules().all(|(filter, _)| filter == ">");
         if config.origins().filter(is_local).any(|origin| origin.name == config.name) {
@@ -178,13 +172,13 @@ impl Keeper {
         let mut open = vec![config];
         while let Some(copy) = open.pop() {
             for origin in copy.origins().filter(is_local).filter(is_whole) {
-                self.cache.visit(4);
+                cache.visit(4);
                 if origin.name == config.name {
                     let reason = format!("detected cycle: '{}' already copies '{}'", copy.name, config.name);
                     return Err(ApiError::new(ErrorKind::CopyLoop, reason));
                 }
                 if let Some(stream) =
-                    draft.open_stream(&self.catalog, &origin.name).ok().filter(|_| seen.insert(&origin.name))
+                    draft.open_stream(catalog, &origin.name).ok().filter(|_| seen.insert(&origin.name))
                 {
                     open.push(&stream.row.config);
                 }
@@ -194,7 +188,7 @@ impl Keeper {
     }
 
     fn key_of(&self, origin: &Origin, store: Option<&str>) -> OriginKey {
-        let store = store.filter(|store| *store != self.sites.own_name()).unwrap_or_default();
+        let store = store.filter(|store| *store != self.sites().own_name()).unwrap_or_default();
         OriginKey { stream: origin.name.clone(), selection: origin.selection(), store: store.to_owned() }
     }
 
@@ -202,7 +196,7 @@ impl Keeper {
     fn keys_of(&self, config: &StreamConfig, origin: &Origin) -> Vec<OriginKey> {
         let mut keys = vec![self.key_of(origin, origin.store())];
         if origin.is_of_all_sites() {
-            let of_sites = self.sites.all.iter().map(|site| self.key_of(origin, Some(site.as_str())));
+            let of_sites = self.sites().all.iter().map(|site| self.key_of(origin, Some(site.as_str())));
             keys.extend(of_sites.filter(|key| !key.store.is_empty() || origin.name != config.name));
         }
         keys
@@ -215,13 +209,13 @@ impl Keeper {
         stream: StreamId,
         creator: Option<&dyn Rights>,
     ) -> Result<(), ApiError> {
-        let mut old: BTreeMap<_, _> = self.sources.of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
+        let mut old: BTreeMap<_, _> = self.sources().of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
         // Streams and filters for which a site that has left may come back, also under a new name.
         let mut awaited = BTreeSet::new();
         for Wanted { plan, keys } in self.plans(stream)? {
-            self.cache.visit(8 * keys.len());
-            let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources.all.get(id));
+            self.visit(8 * keys.len());
+            let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources().all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
             let creator = first
                 .map(|first| first.row.creator.clone())
@@ -233,7 +227,7 @@ impl Keeper {
                     None if template.is_some() && !self.has_room_for_site(stream, template) => continue,
                     None => self.add_source(stream, key.clone(), creator.clone().unwrap_or_default())?,
                 };
-                let source = self.sources.source_mut(id)?;
+                let source = self.sources_mut().source_mut(id)?;
                 source.plan = Some(Arc::clone(&plan));
                 if source.is_template() {
                     source.fault = None;
@@ -242,14 +236,14 @@ impl Keeper {
                 if source.row.position.is_none() {
                     awaited.insert((key.stream, key.selection));
                 }
-                self.agenda.wake(Owner::Source(id), self.now);
+                self.wake(Owner::Source(id), self.now());
             }
         }
         for (key, id) in old {
-            let has_left = !key.store.is_empty() && !self.sites.has(&key.store);
+            let has_left = !key.store.is_empty() && !self.sites().has(&key.store);
             if has_left && awaited.contains(&(key.stream, key.selection)) {
-                self.sources.source_mut(id)?.plan = None;
-                self.pause_source(id, self.now);
+                self.sources_mut().source_mut(id)?.plan = None;
+                self.pause_source(id, self.now());
             } else {
                 self.end_source(id);
             }
@@ -259,7 +253,7 @@ impl Keeper {
 
     /// Returns the entries of a stream. A deleted stream has none.
     fn plans(&self, stream: StreamId) -> Result<Vec<Wanted>, ApiError> {
-        let row = &self.catalog.stream(stream)?.row;
+        let row = &self.catalog().stream(stream)?.row;
         let plan = |(index, origin): (usize, &Origin)| {
             let mode = match row.config.mirror {
                 None => Mode::Source,
@@ -274,12 +268,12 @@ impl Keeper {
 
     /// Returns true if a stream can copy from one more site. Otherwise the template of its entry shows the reason.
     fn has_room_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
-        let count = self.sources.of(stream).filter(|(_, source)| !source.is_template()).count();
-        self.cache.visit(count / 8);
+        let count = self.sources().of(stream).filter(|(_, source)| !source.is_template()).count();
+        self.visit(count / 8);
         if count < STREAM_SOURCES_MAX && self.has_memory() {
             return true;
         }
-        if let Some(template) = template.and_then(|id| self.sources.all.get_mut(&id)) {
+        if let Some(template) = template.and_then(|id| self.sources_mut().all.get_mut(&id)) {
             let reason = format!(
                 "some sites are not copied: a stream has at most {STREAM_SOURCES_MAX} origins, and they need the \
                  tenant's memory; make room, and update the stream"
@@ -291,52 +285,61 @@ impl Keeper {
     }
 
     fn add_source(&mut self, stream: StreamId, origin: OriginKey, creator: String) -> Result<SourceId, ApiError> {
-        let id = SourceId { stream, number: self.catalog.next_number()? };
+        let now = self.now();
+        let id = SourceId { stream, number: self.catalog_mut().next_number()? };
         let row = SourceRow { origin, creator, ..SourceRow::default() };
-        self.sources.all.insert(id, Box::new(Source::new(row, self.now)));
-        self.cache.touch(id.key());
+        self.sources_mut().all.insert(id, Box::new(Source::new(row, now)));
+        self.touch(id.key());
         Ok(id)
     }
 
     /// Deletes a copy, and asks its origin once to delete the consumer.
     fn end_source(&mut self, id: SourceId) {
-        if self.sources.source(id).is_ok_and(|source| !source.is_template()) {
+        if self.sources().source(id).is_ok_and(|source| !source.is_template()) {
             // A site that has left the bundle cannot be told.
             let _ = self.send_request(id, Want::End);
         }
-        self.sources.remove(id);
-        self.cache.touch(id.key());
-        self.agenda.set(Owner::Source(id), None);
+        self.sources_mut().remove(id);
+        self.touch(id.key());
+        self.agenda_mut().set(Owner::Source(id), None);
     }
 
     /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other copies keep
     /// their creator, so that an update by a short-lived agent does not end them later.
     pub(in crate::keeper) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
-        let config = &self.catalog.stream(stream)?.row.config;
+        let config = &self.catalog().stream(stream)?.row.config;
         // The origins of a stream at every site may not have noticed yet that its creator has lost the rights.
         let is_lapsed = |source: &Source| {
             let Some(plan) = source.plan.as_ref().filter(|_| config.is_at_sites()) else { return false };
             let creator = rights.of_agent(&source.row.creator);
             creator.is_some_and(|creator| self.check_creator(config, &plan.origin, &*creator).is_err())
         };
-        let has_lapsed = self.sources.of(stream).next().is_some_and(|(_, source)| is_lapsed(source));
+        let has_lapsed = self.sources().of(stream).next().is_some_and(|(_, source)| is_lapsed(source));
         let is_refused = |source: &Source| {
             has_lapsed || source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused)
         };
-        let refused = self.sources.of(stream).filter(|(_, source)| is_refused(source));
+        let refused = self.sources().of(stream).filter(|(_, source)| is_refused(source));
         let mut plans: BTreeMap<_, _> =
             refused.filter_map(|(_, source)| source.plan.as_ref()).map(|plan| (plan.index, Arc::clone(plan))).collect();
         plans.retain(|_, plan| self.check_creator(config, &plan.origin, rights).is_ok());
 
-        for id in self.sources.ids_of(stream) {
-            self.cache.visit(1);
-            let source = self.sources.source_mut(id)?;
+        for id in self.sources().ids_of(stream) {
+            self.visit(1);
+            let source = self.sources_mut().source_mut(id)?;
             if source.plan.as_ref().is_some_and(|plan| plans.contains_key(&plan.index)) {
                 source.fault.take_if(|fault| fault.state == CopyState::Refused);
                 name_of(rights).clone_into(&mut self.source_row_mut(id)?.creator);
-                self.pause_source(id, self.now);
+                self.pause_source(id, self.now());
             }
         }
         Ok(())
+    }
+}
+
+impl Catalog {
+    /// Returns the streams that have sources or are mirrors.
+    pub(in crate::keeper) fn copying_streams(&self) -> Vec<StreamId> {
+        let streams = self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        streams.filter(|(_, stream)| stream.row.config.is_copy()).map(|(id, _)| *id).collect()
     }
 }

@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 use super::{Plan, Source};
 use crate::config::{Transform, literal, read_json};
 use crate::keeper::bounds::retention::Deletion;
+use crate::keeper::copies::host::{Copies, CopiesView, Parts};
 use crate::keeper::gate::name_of;
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::requests::answers::error_json;
 use crate::keeper::requests::strict::check_body;
-use crate::keeper::{Address, Answer, CopyState, Keeper, Operation, Owner, SourceId, StreamId};
+use crate::keeper::{Address, Answer, CopyState, Operation, Owner, SourceId, StreamId};
 use crate::protocol::{Mode, Request, Want, refusal};
 
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.
@@ -51,30 +52,16 @@ impl Purges {
     }
 }
 
-impl Keeper {
-    /// Refuses a deletion in the mirror of a bucket or object store.
-    pub(in crate::keeper) fn check_not_bucket_mirror(&self, stream: StreamId) -> Result<(), ApiError> {
-        let config = &self.catalog.stream(stream)?.row.config;
-        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.bucket_subjects().is_some()) else {
-            return Ok(());
-        };
-        let store = origin.store().unwrap_or(self.sites.own_name());
-        let reason = format!(
-            "'{}' is a mirror, and would lack these messages for good: delete them in its origin '{}@{store}'",
-            config.name, origin.name
-        );
-        Err(ApiError::new(ErrorKind::CannotPurge, reason))
-    }
-
+impl Copies<'_> {
     /// Sends a purge to the origin, if the stream `name` mirrors a bucket and that is safe. Returns true if it has.
     pub(in crate::keeper) fn pass_purge_on(&mut self, name: &str, operation: &Operation) -> Result<bool, ApiError> {
-        let Ok(stream) = self.catalog.stream_id(name) else { return Ok(false) };
-        let Some((id, source)) = self.sources.of(stream).next() else { return Ok(false) };
+        let Ok(stream) = self.catalog().stream_id(name) else { return Ok(false) };
+        let Some((id, source)) = self.sources().of(stream).next() else { return Ok(false) };
         let Some(plan) = source.plan.as_deref().filter(|plan| plan.mode == Mode::Bucket) else { return Ok(false) };
         check_body(&["STREAM", "PURGE", name], &operation.payload)?;
         let Deletion { filter, seq, keep } = read_json(&operation.payload)?;
-        let store = source.store(&self.sites).to_owned();
-        if seq != 0 || !may_pass_on(plan, &store, &filter) || self.catalog.stream(stream)?.row.config.deny_purge {
+        let store = source.store(self.sites()).to_owned();
+        if seq != 0 || !may_pass_on(plan, &store, &filter) || self.catalog().stream(stream)?.row.config.deny_purge {
             return Ok(false);
         }
         self.check_contact(source)?;
@@ -84,10 +71,10 @@ impl Keeper {
         let request = Request { number, creator, filters: vec![filter], ..self.request_of(id, Want::Purge { keep })? };
         self.ask_origin(id, &request)?;
         if let Some(client) = operation.reply.clone() {
-            self.sources.purges.0.push_back(Waiting { key: (id, number), store, client });
+            self.sources_mut().purges.0.push_back(Waiting { key: (id, number), store, client });
         }
-        if self.sources.purges.0.len() > MIRROR_PURGES_MAX
-            && let Some(oldest) = self.sources.purges.0.pop_front()
+        if self.sources().purges.0.len() > MIRROR_PURGES_MAX
+            && let Some(oldest) = self.sources_mut().purges.0.pop_front()
         {
             self.give_up_purge(oldest);
         }
@@ -97,19 +84,22 @@ impl Keeper {
     /// Refuses a purge while the origin cannot be asked, or the mirror has nothing of it.
     fn check_contact(&self, source: &Source) -> Result<(), ApiError> {
         let is_silent = source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Unreachable);
-        if !is_silent && source.row.position.is_some() && !self.sources.unreachable.contains(source.store(&self.sites))
+        if !is_silent
+            && source.row.position.is_some()
+            && !self.sources().unreachable.contains(source.store(self.sites()))
         {
             return Ok(());
         }
-        let origin = source.origin_name(&self.sites);
+        let origin = source.origin_name(self.sites());
         let reason = format!("nothing was purged: this mirror has no contact with its origin '{origin}'");
         Err(ApiError::new(ErrorKind::Unavailable, reason))
     }
 
     /// Gives a client the answer of the store `from`. Returns false if no purge waits for it.
     pub(super) fn answer_purge(&mut self, from: &str, key: (SourceId, u64), payload: &[u8]) -> bool {
-        let purges = &mut self.sources.purges.0;
-        self.cache.visit(purges.len() / 8);
+        let Parts { cache, sources, .. } = self.parts();
+        let purges = &mut sources.purges.0;
+        cache.visit(purges.len() / 8);
         let index = purges.iter().position(|waiting| waiting.key == key && waiting.store == from);
         let Some(waiting) = index.and_then(|index| purges.remove(index)) else { return false };
         if let Some(error) = refusal(payload) {
@@ -125,11 +115,11 @@ impl Keeper {
 
     /// Ends the wait of the purges for a store that is out of reach.
     pub(super) fn give_up_purges(&mut self, store: &str) {
-        for waiting in std::mem::take(&mut self.sources.purges.0) {
+        for waiting in std::mem::take(&mut self.sources_mut().purges.0) {
             if waiting.store == store {
                 self.give_up_purge(waiting);
             } else {
-                self.sources.purges.0.push_back(waiting);
+                self.sources_mut().purges.0.push_back(waiting);
             }
         }
     }
@@ -140,9 +130,25 @@ impl Keeper {
     }
 
     fn end_purge(&mut self, waiting: Waiting, content: Value) {
-        self.output.answers.push(Answer::typed(waiting.client, "STREAM.PURGE", content));
+        self.send(Answer::typed(waiting.client, "STREAM.PURGE", content));
         // Only a step makes the home send answers.
-        self.agenda.wake(Owner::Source(waiting.key.0), self.now);
+        self.wake(Owner::Source(waiting.key.0), self.now());
+    }
+}
+
+impl CopiesView<'_> {
+    /// Refuses a deletion in the mirror of a bucket or object store.
+    pub(in crate::keeper) fn check_not_bucket_mirror(&self, stream: StreamId) -> Result<(), ApiError> {
+        let config = &self.catalog.stream(stream)?.row.config;
+        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.bucket_subjects().is_some()) else {
+            return Ok(());
+        };
+        let store = origin.store().unwrap_or(self.sites.own_name());
+        let reason = format!(
+            "'{}' is a mirror, and would lack these messages for good: delete them in its origin '{}@{store}'",
+            config.name, origin.name
+        );
+        Err(ApiError::new(ErrorKind::CannotPurge, reason))
     }
 }
 

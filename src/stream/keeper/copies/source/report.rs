@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use super::requests::SILENCE_MS;
 use super::{Fault, Plan, Run, Source};
 use crate::config::External;
+use crate::keeper::copies::host::CopiesView;
 use crate::keeper::requests::answers::{error_json, merged};
-use crate::keeper::{Keeper, SourceId, StreamId};
+use crate::keeper::{SourceId, StreamId};
 use crate::protocol::{Mode, consumer_name};
 
 /// State of a source or mirror.
@@ -158,14 +159,14 @@ impl CopySums {
     }
 }
 
-/// Result of [`Keeper::survey_copies`].
+/// Result of [`CopiesView::survey_copies`].
 #[derive(Debug, Default)]
 pub(crate) struct CopySurvey {
     pub(crate) copies: Vec<CopyReport>,
     pub(crate) sums: BTreeMap<Option<SiteName>, CopySums>,
 }
 
-impl Keeper {
+impl CopiesView<'_> {
     /// Returns the keys `sources` and `mirror` for the information about a stream.
     pub(in crate::keeper) fn copies_info(&self, stream: StreamId) -> Value {
         let mut shown: Vec<_> = self.sources.of(stream).filter_map(|(id, source)| Some((id, shown(source)?))).collect();
@@ -184,7 +185,7 @@ impl Keeper {
     }
 
     fn copy_info(&self, id: SourceId, source: &Source, plan: &Plan) -> Value {
-        let (origin, store) = (&plan.origin, source.store(&self.sites));
+        let (origin, store) = (&plan.origin, source.store(self.sites));
         let (state, fault) = self.copy_state(source, self.now);
         let ns_since = |time| i64::try_from(self.now.micros_since(time).saturating_mul(1000)).unwrap_or(i64::MAX);
         // An idle copy writes nothing, so the time of its last contact ends with the process.
@@ -220,7 +221,7 @@ impl Keeper {
     }
 
     fn copy_state<'s>(&self, source: &'s Source, now: Time) -> (CopyState, Option<Cow<'s, Fault>>) {
-        let store = source.store(&self.sites);
+        let store = source.store(self.sites);
         if self.sources.unreachable.contains(store) && self.sites.has(store) {
             let error = ApiError::new(ErrorKind::Unavailable, format!("no route leads to '{store}'"));
             return (CopyState::Unreachable, Some(Cow::Owned(Fault { state: CopyState::Unreachable, error })));
@@ -238,13 +239,13 @@ impl Keeper {
     }
 
     /// Returns the sums of all copies, and the `max` most urgent ones.
-    pub(crate) fn survey_copies(&self, max: usize, now: Time) -> CopySurvey {
+    pub(in crate::keeper::copies) fn survey_copies(&self, max: usize, now: Time) -> CopySurvey {
         let mut survey = CopySurvey::default();
         let mut found = Vec::new();
         for (id, source) in &self.sources.all {
             let Some((source, plan)) = shown(source) else { continue };
             // A template shows only that some sites are left out. It counts for the store that has this problem.
-            let site = SiteName::parse_store(source.store(&self.sites)).unwrap_or_else(|_| self.sites.own.clone());
+            let site = SiteName::parse_store(source.store(self.sites)).unwrap_or_else(|_| self.sites.own.clone());
             let (state, _) = self.copy_state(source, now);
             let maybe_missed = self.maybe_missed(*id);
             survey.sums.entry(site.clone()).or_default().add(source, state, maybe_missed, now);
@@ -270,11 +271,6 @@ impl Keeper {
             });
         }
         survey
-    }
-
-    /// Returns the number of copies.
-    pub(crate) fn copy_count(&self) -> usize {
-        self.sources.all.len()
     }
 
     /// Returns the number of origins that the information about a stream shows.

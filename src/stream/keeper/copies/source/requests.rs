@@ -14,12 +14,13 @@ use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use super::arrivals::Arrival;
-use super::{Activity, Fault, Run, Source};
+use super::{Activity, Fault, Run, Source, Sources};
 use crate::config::Transform;
+use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
-use crate::keeper::{Answer, CopyState, Keeper, Owner, Progress, SourceId, StepError, StreamId, Target};
+use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, StreamId, Target};
 use crate::protocol::{Assembly, Reply, Request, Start, Want};
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
@@ -27,25 +28,24 @@ pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
 /// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot commit, any number.
 const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 
-impl Keeper {
+impl Copies<'_> {
     /// Notes if a route leads to a store. With a new route, its copies ask at once.
-    pub(crate) fn set_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
-        self.set_peer_reachable(site, is_reachable);
+    pub(in crate::keeper::copies) fn set_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
         let store = SiteName::store_name(site);
         if !is_reachable {
-            self.sources.unreachable.insert(store.to_owned());
+            self.sources_mut().unreachable.insert(store.to_owned());
             self.give_up_purges(store);
             self.resume_paused();
             return;
         }
-        self.sources.unreachable.remove(store);
+        self.sources_mut().unreachable.remove(store);
         if let Some(site) = site {
             self.offer_all_to(site);
         }
-        self.cache.visit(self.sources.all.len());
-        let of_store = self.sources.all.iter().filter(|(_, source)| source.store(&self.sites) == store);
+        self.visit(self.sources().all.len());
+        let of_store = self.sources().all.iter().filter(|(_, source)| source.store(self.sites()) == store);
         for id in of_store.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if let Ok(source) = self.sources.source_mut(id) {
+            if let Ok(source) = self.sources_mut().source_mut(id) {
                 source.refusals = 0;
             }
             self.pause_source(id, Time::IMMEDIATELY);
@@ -53,24 +53,23 @@ impl Keeper {
     }
 
     /// Notes the pace of the first edge on the route to a store. It has effect on the next run.
-    pub(crate) fn set_pace(&mut self, site: Option<&SiteName>, pace: Pace) {
+    pub(in crate::keeper::copies) fn set_pace(&mut self, site: Option<&SiteName>, pace: Pace) {
         let store = SiteName::store_name(site);
         if pace == Pace::Fast {
-            self.sources.paces.remove(store);
+            self.sources_mut().paces.remove(store);
         } else {
-            self.sources.paces.insert(store.to_owned(), pace);
+            self.sources_mut().paces.insert(store.to_owned(), pace);
         }
-    }
-
-    pub(in crate::keeper) fn is_metered(&self, site: Option<&SiteName>) -> bool {
-        self.sources.paces.get(SiteName::store_name(site)) == Some(&Pace::Metered)
     }
 
     /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
-    pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
-        if self.answer_peer(from, key, &payload) || self.answer_claim(from, key, &payload) {
-            return;
-        }
+    pub(in crate::keeper::copies) fn take_reply(
+        &mut self,
+        from: Option<&SiteName>,
+        key: &str,
+        headers: &[u8],
+        payload: Bytes,
+    ) {
         let Some((id, number)) = parse_key(key) else { return };
         if let Some(site) = from.filter(|_| id == SourceId::planner(id.stream)) {
             return self.answer_offer(id.stream, site, number, &payload);
@@ -78,14 +77,15 @@ impl Keeper {
         if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
             return;
         }
-        let (held_bytes, held_bytes_max) = (self.sources.held_bytes, self.held_bytes_max());
-        let Ok(source) = self.sources.source_mut(id) else { return };
+        let (held_bytes, held_bytes_max) = (self.sources().held_bytes, self.held_bytes_max());
+        let Parts { cache, agenda, sources, sites, now, .. } = self.parts();
+        let Ok(source) = sources.source_mut(id) else { return };
         let is_only_holder = source.held_bytes() == held_bytes;
-        let is_origin = source.store(&self.sites) == SiteName::store_name(from);
+        let is_origin = source.store(sites) == SiteName::store_name(from);
         let Some(run) = source.run_mut().filter(|run| is_origin && run.number == number && !run.has_hole) else {
             return;
         };
-        self.cache.cost += payload.len() as u64 / READ_BYTES_PER_COST;
+        cache.cost += payload.len() as u64 / READ_BYTES_PER_COST;
         run.has_news = true;
 
         // One batch always fits, however large it is.
@@ -118,20 +118,21 @@ impl Keeper {
         }
         // On a thin link, the end of the batch may be minutes away.
         source.fault.take_if(|fault| is_part && fault.state == CopyState::Unreachable);
-        self.sources.recount(id);
-        self.agenda.wake(Owner::Source(id), self.now);
+        sources.recount(id);
+        agenda.wake(Owner::Source(id), now);
     }
 
     /// Returns the memory for the answers of all origins, in bytes.
     pub(super) fn held_bytes_max(&self) -> u64 {
-        (self.memory_bytes_max / 4).min(COPY_HELD_BYTES_MAX)
+        (self.memory_bytes_max() / 4).min(COPY_HELD_BYTES_MAX)
     }
 
     /// Ends a run after its last batch, because of a refusal or a lost answer.
     fn end_run(&mut self, id: SourceId) {
-        let Ok(source) = self.sources.source_mut(id) else { return };
-        let origin = source.origin_name(&self.sites);
-        let (name, store) = (source.row.origin.stream.clone(), source.store(&self.sites).to_owned());
+        let Parts { sources, sites, .. } = self.parts();
+        let Ok(source) = sources.source_mut(id) else { return };
+        let origin = source.origin_name(sites);
+        let (name, store) = (source.row.origin.stream.clone(), source.store(sites).to_owned());
         let Some(run) = source.run_mut() else { return };
         let Some(error) = run.refusal.take() else {
             // An origin whose answers never fit must not keep both ends busy.
@@ -152,37 +153,37 @@ impl Keeper {
         };
         let description = format!("'{origin}' answers: {}", reason_text(error.description.as_bytes()));
         self.fail_source(id, Fault { state, error: ApiError { description, ..error } });
-        if state == CopyState::Missing && self.catalog.stream_id(&name).ok() == Some(id.stream) {
+        if state == CopyState::Missing && self.catalog().stream_id(&name).ok() == Some(id.stream) {
             self.note_lost_stream(id.stream, &store);
         }
     }
 
     /// Lets the copy of a stream ask at once that has not found its namesake at a site.
-    pub(in crate::keeper) fn resume_missing(&mut self, stream: StreamId, site: &str) {
-        let Ok(name) = self.catalog.stream(stream).map(|stream| &stream.row.config.name) else { return };
+    pub(in crate::keeper::copies) fn resume_missing(&mut self, stream: StreamId, site: &str) {
+        let Ok(name) = self.catalog().stream(stream).map(|stream| &stream.row.config.name) else { return };
         let is_waiting = |source: &Source| {
             let is_missing = source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Missing);
             is_missing && source.row.origin.store == site && source.row.origin.stream == *name
         };
         let waiting: Vec<_> =
-            self.sources.of(stream).filter(|(_, source)| is_waiting(source)).map(|(id, _)| id).collect();
+            self.sources().of(stream).filter(|(_, source)| is_waiting(source)).map(|(id, _)| id).collect();
         for id in waiting {
-            if let Ok(source) = self.sources.source_mut(id) {
+            if let Ok(source) = self.sources_mut().source_mut(id) {
                 source.fault = None;
             }
             // A site that confirms a stream and then lacks it must not keep both ends busy.
-            self.pause_source(id, self.now.plus_millis(COPY_PAUSE_MS_MIN));
+            self.pause_source(id, self.now().plus_millis(COPY_PAUSE_MS_MIN));
         }
     }
 
     /// Returns true if a copy belongs to a stream of the home that exists at every site.
     fn is_of_marked(&self, id: SourceId) -> bool {
-        self.site().is_none() && self.catalog.marked.contains(&id.stream)
+        self.site().is_none() && self.catalog().marked.contains(&id.stream)
     }
 
     /// Ends the run of a copy with a fault. The pauses before its next requests grow.
     pub(super) fn fail_source(&mut self, id: SourceId, fault: Fault) {
-        let Ok(source) = self.sources.source_mut(id) else { return };
+        let Ok(source) = self.sources_mut().source_mut(id) else { return };
         // A store that is opening or being taken over is back in a moment.
         let longest_ms = match fault.state {
             CopyState::Unreachable => STREAM_RETRY_MS,
@@ -193,46 +194,46 @@ impl Keeper {
         source.refusals = source.refusals.saturating_add(1);
         source.fault = Some(fault);
         self.save_lag(id);
-        self.pause_source(id, self.now.plus_millis(pause_ms));
+        self.pause_source(id, self.now().plus_millis(pause_ms));
     }
 
     /// Drops the run of a copy with all its batches. The copy asks again at this time.
-    pub(in crate::keeper) fn pause_source(&mut self, id: SourceId, until: Time) {
-        if let Ok(source) = self.sources.source_mut(id) {
+    pub(in crate::keeper::copies) fn pause_source(&mut self, id: SourceId, until: Time) {
+        if let Ok(source) = self.sources_mut().source_mut(id) {
             source.activity = Activity::Paused(until);
         }
-        self.sources.recount(id);
-        self.agenda.wake(Owner::Source(id), until);
+        self.sources_mut().recount(id);
+        self.wake(Owner::Source(id), until);
     }
 
     /// Makes one step of a copy. When it must wait, returns the time of its next work.
     pub(in crate::keeper) fn maintain_source(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
-        if id == SourceId::planner(id.stream) && self.catalog.streams.contains_key(&id.stream) {
+        if id == SourceId::planner(id.stream) && self.catalog().streams.contains_key(&id.stream) {
             self.plan_sources(id.stream, None)?;
         }
         self.note_news(id);
-        let source = self.sources.source(id).ok().filter(|source| source.plan.is_some() && !source.is_template());
+        let source = self.sources().source(id).ok().filter(|source| source.plan.is_some() && !source.is_template());
         let Some(source) = source else { return Ok(Progress::Done(None)) };
-        let store = source.store(&self.sites);
-        let may_ask = self.sites.has(store) && self.check_reached(store).is_ok();
+        let store = source.store(self.sites());
+        let may_ask = self.sites().has(store) && self.sites().check_reached(store).is_ok();
         match &source.activity {
             Activity::Running(_) | Activity::Full(..) if !may_ask => self.begin_run(id, false)?,
-            Activity::Paused(until) if *until > self.now => return Ok(Progress::Done(Some(*until))),
+            Activity::Paused(until) if *until > self.now() => return Ok(Progress::Done(Some(*until))),
             Activity::Paused(_) => self.begin_run(id, false)?,
             Activity::Full(shape, until) => {
-                let (shape, is_due) = (shape.clone(), *until <= self.now);
+                let (shape, is_due) = (shape.clone(), *until <= self.now());
                 let is_full = self.lack_of_room(id.stream, &shape, Allowance::default())?.is_some();
                 if is_full && !is_due {
-                    return Ok(Progress::Done(Some(self.now.plus_millis(COPY_ROOM_MS))));
+                    return Ok(Progress::Done(Some(self.now().plus_millis(COPY_ROOM_MS))));
                 }
                 self.begin_run(id, is_full)?;
             }
             Activity::Running(run) if !run.arrivals.is_empty() => self.take_arrival(id),
             Activity::Running(run) if !run.batches.is_empty() => return self.store_next(id),
             Activity::Running(run) if run.has_hole => self.end_run(id),
-            Activity::Running(run) if run.takes_packed() != self.quota.compresses => self.begin_run(id, false)?,
+            Activity::Running(run) if run.takes_packed() != self.quota().compresses => self.begin_run(id, false)?,
             Activity::Running(run) if run.is_of_marked() != self.is_of_marked(id) => self.begin_run(id, false)?,
-            Activity::Running(run) if run.repeats_at > self.now => return Ok(Progress::Done(Some(run.repeats_at))),
+            Activity::Running(run) if run.repeats_at > self.now() => return Ok(Progress::Done(Some(run.repeats_at))),
             Activity::Running(_) => self.repeat_request(id)?,
         }
         Ok(Progress::More)
@@ -240,14 +241,15 @@ impl Keeper {
 
     /// Dates the answers since the last step. They arrive between steps, when the keeper does not know the time.
     fn note_news(&mut self, id: SourceId) {
-        let Ok(source) = self.sources.source_mut(id) else { return };
+        let now = self.now();
+        let Ok(source) = self.sources_mut().source_mut(id) else { return };
         let Some(run) = source.run_mut().filter(|run| run.has_news) else { return };
         run.has_news = false;
-        run.answered_at = Some(self.now);
-        run.repeats_at = self.now.plus_millis(SILENCE_MS);
+        run.answered_at = Some(now);
+        run.repeats_at = now.plus_millis(SILENCE_MS);
         let clock_ns = run.clock_ns.take();
         if run.refusal.is_none() {
-            source.heard_at = Some(self.now);
+            source.heard_at = Some(now);
         }
         if let Some(ns) = clock_ns {
             // Only a stream that is gone can fail this.
@@ -257,57 +259,58 @@ impl Keeper {
 
     /// Asks for the messages after the position, with a number that no earlier request had.
     fn begin_run(&mut self, id: SourceId, is_full: bool) -> Result<(), ApiError> {
-        let source = self.sources.source(id)?;
-        if !self.sites.has(source.store(&self.sites)) {
-            let error = ApiError::unknown_site(source.store(&self.sites));
+        let source = self.sources().source(id)?;
+        if !self.sites().has(source.store(self.sites())) {
+            let error = ApiError::unknown_site(source.store(self.sites()));
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
-        if let Err(error) = self.check_reached(source.store(&self.sites)) {
+        if let Err(error) = self.sites().check_reached(source.store(self.sites())) {
             self.fail_source(id, Fault { state: CopyState::Refused, error });
             return Ok(());
         }
-        let pace = match self.sources.paces.get(source.store(&self.sites)).copied().unwrap_or_default() {
+        let pace = match self.sources().paces.get(source.store(self.sites())).copied().unwrap_or_default() {
             Pace::Fast => 0,
             Pace::Calm => Request::CALM,
             Pace::Metered => Request::METERED,
         };
-        let takes_packed = if self.quota.compresses { Request::TAKES_PACKED } else { 0 };
+        let takes_packed = if self.quota().compresses { Request::TAKES_PACKED } else { 0 };
         let of_marked = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
         let takes = Request::TAKES_OUTLOOK | Request::TAKES_ORIGIN | takes_packed;
         let number = self.next_request_number() | takes | pace | of_marked;
-        let repeats_at = self.now.plus_millis(2 * COPY_PAUSE_MS_MIN);
-        let run = Run { number, began: self.now, repeats_at, began_full: is_full, ..Run::default() };
-        self.sources.source_mut(id)?.activity = Activity::Running(Box::new(run));
-        self.sources.recount(id);
+        let repeats_at = self.now().plus_millis(2 * COPY_PAUSE_MS_MIN);
+        let run = Run { number, began: self.now(), repeats_at, began_full: is_full, ..Run::default() };
+        self.sources_mut().source_mut(id)?.activity = Activity::Running(Box::new(run));
+        self.sources_mut().recount(id);
         self.send_request(id, Want::Messages)
     }
 
     pub(in crate::keeper) fn next_request_number(&mut self) -> u64 {
         // The clock keeps the numbers growing over restarts.
-        self.sources.last_run = (self.sources.last_run + 1).max(self.clock.ns / 1000);
-        self.sources.last_run
+        self.sources_mut().last_run = (self.sources().last_run + 1).max(self.clock().ns / 1000);
+        self.sources().last_run
     }
 
     /// Repeats a request that may have been lost. The first repetitions come soon, because a new route may still lack its way back.
     fn repeat_request(&mut self, id: SourceId) -> Result<(), ApiError> {
-        let source = self.sources.source_mut(id)?;
-        let store = source.store(&self.sites).to_owned();
+        let Parts { sources, sites, now, .. } = self.parts();
+        let source = sources.source_mut(id)?;
+        let store = source.store(sites).to_owned();
         let Some(run) = source.run_mut() else { return Ok(()) };
         if std::mem::take(&mut run.is_resting) {
             // The origin has owed no answer until now.
-            run.answered_at = Some(self.now);
-            run.repeats_at = self.now.plus_millis(SILENCE_MS);
+            run.answered_at = Some(now);
+            run.repeats_at = now.plus_millis(SILENCE_MS);
             return self.send_request(id, Want::Messages);
         }
-        let silent_ms = self.now.micros_since(run.answered_at.unwrap_or(run.began)) / 1000;
-        run.repeats_at = self.now.plus_millis(silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS));
+        let silent_ms = now.micros_since(run.answered_at.unwrap_or(run.began)) / 1000;
+        run.repeats_at = now.plus_millis(silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS));
         if silent_ms >= SILENCE_MS {
             // The rest of a batch in parts does not come any more.
             run.assembly = Assembly::default();
             let error = ApiError::new(ErrorKind::Unavailable, format!("'{store}' does not answer"));
             source.fault = Some(Fault { state: CopyState::Unreachable, error });
-            self.sources.recount(id);
+            sources.recount(id);
         }
         self.send_request(id, Want::Messages)
     }
@@ -320,17 +323,17 @@ impl Keeper {
 
     /// Returns the request of a copy at its present position.
     pub(super) fn request_of(&self, id: SourceId, want: Want) -> Result<Request, ApiError> {
-        let source = self.sources.source(id)?;
-        let row = &self.catalog.stream(id.stream)?.row;
+        let source = self.sources().source(id)?;
+        let row = &self.catalog().stream(id.stream)?.row;
         let mut request = Request {
             want,
-            store: self.sites.own_name().to_owned(),
+            store: self.sites().own_name().to_owned(),
             stream: row.config.name.clone(),
             created_ns: row.created_ns,
             copy: source.row.origin.selection,
             number: source.run().map_or(0, |run| run.number),
             // A decoded batch of small messages takes four times its size.
-            window_bytes: (self.held_bytes_max() / 4 / self.sources.busy.len().max(1) as u64)
+            window_bytes: (self.held_bytes_max() / 4 / self.sources().busy.len().max(1) as u64)
                 .max(COPY_BATCH_BYTES as u64),
             creator: source.row.creator.clone(),
             position: source.row.position.clone(),
@@ -356,16 +359,23 @@ impl Keeper {
     }
 
     pub(super) fn ask_origin(&mut self, id: SourceId, request: &Request) -> Result<(), ApiError> {
-        let source = self.sources.source(id)?;
-        let store = source.store(&self.sites);
-        let site = SiteName::parse_store(store).ok().filter(|_| self.sites.has(store));
+        let Parts { cache, sources, answers, sites, .. } = self.parts();
+        let source = sources.source(id)?;
+        let store = source.store(sites);
+        let site = SiteName::parse_store(store).ok().filter(|_| sites.has(store));
         let site = site.ok_or_else(|| ApiError::unknown_site(store))?;
         let payload = request.encode();
-        self.cache.cost += payload.len() as u64;
+        cache.cost += payload.len() as u64;
         let reply = format!("{}-{}-{}", id.stream.0, id.number, request.number);
         let target = Target::Store { site, stream: source.row.origin.stream.clone() };
-        self.output.answers.push(Answer { reply, ..Answer::new(target, payload) });
+        answers.push(Answer { reply, ..Answer::new(target, payload) });
         Ok(())
+    }
+}
+
+impl Sources {
+    pub(in crate::keeper) fn is_metered(&self, site: Option<&SiteName>) -> bool {
+        self.paces.get(SiteName::store_name(site)) == Some(&Pace::Metered)
     }
 }
 

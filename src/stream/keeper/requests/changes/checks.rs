@@ -104,7 +104,7 @@ impl Keeper {
         let gets_offers = config.is_at_sites() && self.site().is_none() && was.is_none_or(|was| !was.is_at_sites());
         let offer_bytes = if gets_offers { self.sites.all.len() as u64 * OFFER_BYTES } else { 0 };
         let own_bytes = config_bytes(&config).saturating_sub(was.map_or(0, config_bytes));
-        Ok(Progress::Done(own_bytes + offer_bytes + self.added_source_bytes(&config, old)))
+        Ok(Progress::Done(own_bytes + offer_bytes + self.copies().added_source_bytes(&config, old)))
     }
 
     /// Names the subject at which the comparison has stopped, and the stream that it overlaps.

@@ -84,7 +84,7 @@ impl Keeper {
     fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Rights) -> Result<Progress, StepError> {
         let stream = unpacking.stream;
         if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {
-            done!(self.delete_range(stream, range)?);
+            done!(self.copies().delete_range(stream, range)?);
             unpacking.ranges += 1;
             return Ok(Progress::More);
         }
@@ -118,7 +118,7 @@ impl Keeper {
         self.check_quota(admission.message())?;
         let id = self.recent_id(stream, &directives, ns)?;
 
-        self.leave_hole(stream, message.seq)?;
+        self.copies().leave_hole(stream, message.seq)?;
         self.append_expiring(&admission, Entry { due_ns, ..Entry::default() }, ttl)?;
         if is_schedule {
             self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(rights));

@@ -177,7 +177,7 @@ impl Sessions {
         } else if part.is_last && receiving.is_resting {
             // Nobody has asked for this empty batch, so the peer lacks a confirmation.
             self.ask(keeper, number);
-        } else if part.is_last && keeper.is_metered(from) {
+        } else if part.is_last && keeper.sources.is_metered(from) {
             // An empty batch shows that no earlier one was lost. If a confirmation was lost, the peer sends another.
             receiving.is_resting = true;
             let asks_at = keeper.now.plus_millis(METERED_REST_MS);

@@ -156,7 +156,7 @@ impl Sessions {
     ) -> Result<Progress, StepError> {
         done!(self.catch_up(keeper)?);
         let request = Request::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
-        keeper.confined_asker(request.store, &*operation.rights)?;
+        keeper.sites.confined_asker(request.store, &*operation.rights)?;
         let site = SiteName::parse_store(request.store).ok().filter(|site| is_peer(keeper, site.as_ref()));
         let (Some(site), Some(to)) = (site, &operation.reply) else {
             return Err(ApiError::unknown_site(request.store).into());
@@ -185,7 +185,7 @@ impl Sessions {
 
         let now = keeper.now;
         // Commands from the home to a site's devices never wait.
-        let gathers = keeper.site().is_some() && keeper.is_metered(None);
+        let gathers = keeper.site().is_some() && keeper.sources.is_metered(None);
         peer.sending = Some(Sending {
             run: request.run,
             to: to.clone(),

@@ -46,6 +46,14 @@ impl Sites {
     pub(in crate::keeper) fn has(&self, store: &str) -> bool {
         store == SiteName::HOME || store == self.own_name() || self.all.iter().any(|site| site.as_str() == store)
     }
+
+    /// Returns the form in which an acknowledgement or an answer to flow control reaches this store.
+    pub(in crate::keeper) fn own_form(&self, home_form: String) -> String {
+        match &self.own {
+            Some(site) => site_form(site.as_str(), &home_form),
+            None => home_form,
+        }
+    }
 }
 
 impl Keeper {
@@ -57,14 +65,6 @@ impl Keeper {
     /// Returns the name of the site, or `home`.
     pub(in crate::keeper) fn store_name(&self) -> &str {
         self.sites.own_name()
-    }
-
-    /// Returns the form in which an acknowledgement or an answer to flow control reaches this store.
-    pub(in crate::keeper) fn own_form(&self, home_form: String) -> String {
-        match self.site() {
-            Some(site) => site_form(site, &home_form),
-            None => home_form,
-        }
     }
 
     /// Returns true if a subject that a client has got from some store leads to this one.
@@ -82,7 +82,7 @@ impl Keeper {
             self.lost.refused += 1;
             return;
         };
-        let of_mirror = self.refusal_of_mirror(&operation.subject).filter(|_| operation.rights.is_own());
+        let of_mirror = self.copies_view().refusal_of_mirror(&operation.subject).filter(|_| operation.rights.is_own());
         let refusal = of_mirror.and_then(|(mirror, error)| operation.refusal(&error, &mirror));
         self.output.answers.push(refusal.unwrap_or_else(|| Answer::no_responders(to, &operation.subject)));
     }
