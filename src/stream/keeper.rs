@@ -14,7 +14,7 @@
 //! The methods of `Keeper` are in the folders of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
 //! `operation`, `publishing::publish`, `gate`, `publishing::messages`, and then `pull`, `deliver` and `acknowledge` in `consuming`.
 //!
-//! `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the keeper. Except for `sessions`,
+//! `consuming`, `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the keeper. Except for `sessions`,
 //! this file also lists all fields and methods of the keeper that its type can reach.
 //!
 //! | topic | modules |
@@ -299,7 +299,7 @@ impl Keeper {
         if let Some(range) = self.rebuilds.front().and_then(Rebuild::missing) {
             return Step::Missing(range);
         }
-        self.end_dead_pulls();
+        self.consumers().end_dead_pulls();
         self.held_gets.release(now.time, &mut self.output.answers);
 
         if self.prefers_operations {
@@ -381,9 +381,9 @@ impl Keeper {
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             _ if operation.mqtt.is_some() => self.serve_session(operation),
             Some(("$JS.API.", request)) => self.serve_request(request, operation),
-            Some(("$JS.ACK.", _)) => self.acknowledge(operation),
+            Some(("$JS.ACK.", _)) => self.consumers().acknowledge(operation),
             _ if operation.is_flow() => {
-                self.control_flow(operation);
+                self.consumers().control_flow(operation);
                 Ok(Progress::Done(()))
             }
             _ if self.refuse_unknown_site(operation) => Ok(Progress::Done(())),
@@ -449,7 +449,7 @@ impl Keeper {
         let result = match owner {
             Owner::Tenant => Ok(self.free_memory()),
             Owner::Stream(stream) => self.maintain_stream(stream),
-            Owner::Consumer(consumer) => self.maintain_consumer(consumer),
+            Owner::Consumer(consumer) => self.consumers().maintain_consumer(consumer),
             Owner::Source(source) => self.copies().maintain_source(source),
             Owner::Sessions => self.maintain_sessions(),
             Owner::Definitions => self.copies().maintain_definitions(),
@@ -504,7 +504,7 @@ impl Keeper {
         }
 
         let finished_at = self.finished.first_key_value().map(|(_, finished)| finished.until);
-        let windows_at = earliest(self.forget_idle_windows(), self.forget_silent_listeners());
+        let windows_at = earliest(self.consumers().forget_idle_windows(), self.consumers().forget_silent_listeners());
         let batches_at = earliest(self.abandon_idle_batches(), self.forget_idle_fast_batches());
         let next = [finished_at, windows_at, batches_at, self.forget_full_buckets()].into_iter().flatten().min();
         // The delay lets one call free many entries.

@@ -1,10 +1,13 @@
 //! Delivers stored messages to consumers, and takes their acknowledgements.
+//!
+//! The work is done by the methods of [`host::Consumers`]. They reach only those parts of the keeper that [`host`] lists.
 
 pub(super) mod acknowledge;
 pub(super) mod consumer;
 pub(super) mod dead;
 pub(super) mod deliver;
 pub(super) mod flow;
+mod host;
 pub(super) mod listeners;
 pub(super) mod pending;
 pub(super) mod priority;

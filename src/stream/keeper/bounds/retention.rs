@@ -180,7 +180,7 @@ impl Keeper {
     fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> Result<bool, StepError> {
         Ok(self.copies_view().awaits_copy(stream)?
             || self.is_schedule(stream, entry)?
-            || self.is_unfinished(stream, except, entry))
+            || self.consumers().is_unfinished(stream, except, entry))
     }
 
     /// Returns true if the stream deletes a message when this consumer finishes it. Reads the rows for the deletion.
@@ -198,7 +198,7 @@ impl Keeper {
         if self.prepare_finish(id, seq)? {
             return self.remove(id.stream, seq).map(drop);
         }
-        self.set_open(id, seq, None)
+        self.consumers().set_open(id, seq, None)
     }
 
     /// Deletes the rows of one purged message.

@@ -276,7 +276,7 @@ impl Keeper {
         done!(self.choose_again(id)?);
         let oldest_ns = match self.catalog.consumer(id)?.floor() {
             Some((seq, _)) => self.entry(id.stream, *seq)?.map(|entry| entry.ns),
-            None => done!(self.next_match(id)?).map(|entry| entry.ns),
+            None => done!(self.consumers().next_match(id)?).map(|entry| entry.ns),
         };
 
         let consumer = self.catalog.consumer(id)?;

@@ -13,11 +13,13 @@ use glocal_core::site::{Addressed, home_form};
 
 use serde::Deserialize;
 
+use super::host::{Consumers, Parts};
 use crate::config::{AckPolicy, Synced, read_json};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::requests::advisory::Event;
+use crate::keeper::state::catalog::Catalog;
 use crate::keeper::{
-    Address, Answer, ConsumerId, Deadline, Finished, Keeper, Operation, Owner, Progress, StepError, done,
+    Address, Answer, ConsumerId, Deadline, Finished, Operation, Owner, Progress, Sites, StepError, done,
 };
 use crate::rows::{Open, Phase};
 
@@ -86,16 +88,17 @@ fn delay_ns(text: &[u8]) -> Option<u64> {
     duration_ns(std::str::from_utf8(text).ok()?)
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success. It gets a status
     /// only if it has `Glocal-Tell: stale`, or if its subject names no consumer that takes acknowledgements from clients here.
     pub(in crate::keeper) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
+        let now = self.now();
         if !operation.rights.is_own() {
             return Ok(Progress::Done(()));
         }
         let asks_for_fence =
             raw_value(&operation.headers, "Glocal-Tell").is_some_and(|value| value.trim_ascii() == b"stale");
-        let delivery = self.delivery(&operation.subject);
+        let delivery = self.catalog().delivery(&operation.subject, self.sites());
 
         let mut is_valid = false;
         if let Some(delivery) = delivery
@@ -103,8 +106,8 @@ impl Keeper {
         {
             // Delivery numbers can be guessed.
             self.check_reader(delivery.consumer, operation)?;
-            let consumer = self.catalog.consumer_mut(delivery.consumer)?;
-            consumer.used_at = self.now;
+            let consumer = self.catalog_mut().consumer_mut(delivery.consumer)?;
+            consumer.used_at = now;
             let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
             is_valid = match delivery.latest {
                 Some(open) => {
@@ -121,37 +124,17 @@ impl Keeper {
         }
 
         if !is_valid {
-            self.catalog.stale_acknowledgements += 1;
+            self.catalog_mut().stale_acknowledgements += 1;
         }
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
         if is_valid {
-            self.output.answers.push(Answer::plain(to, Bytes::new()));
+            self.send(Answer::plain(to, Bytes::new()));
         } else if asks_for_fence {
-            self.output.answers.push(Answer::status(to, StatusLine::StaleDelivery.line()).unordered());
+            self.send(Answer::status(to, StatusLine::StaleDelivery.line()).unordered());
         } else if delivery.is_none() {
-            self.output.answers.push(Answer::no_responders(to, &operation.subject));
+            self.send(Answer::no_responders(to, &operation.subject));
         }
         Ok(Progress::Done(()))
-    }
-
-    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`, or its form for this store.
-    pub(in crate::keeper) fn delivery(&self, subject: &str) -> Option<Delivery> {
-        // Another store may have a consumer with the same names.
-        if Addressed::parse(subject).is_some_and(|addressed| addressed.store != self.store_name()) {
-            return None;
-        }
-        let subject = home_form(subject);
-        // The tenth token is empty if the subject has no more than nine.
-        let mut tokens = Tokens::of(&subject);
-        let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
-        let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
-        let id = self.catalog.consumer_id(stream, consumer).ok().filter(|id| !self.catalog.is_of_copy(*id))?;
-        let seq = seq.parse().ok()?;
-        let number = number.parse().ok()?;
-        let open = self.catalog.consumer(id).ok()?.open().get(&seq).copied();
-        // An open message that no worker has got has the delivery number 0.
-        let latest = open.filter(|open| open.delivery == number && number != 0);
-        Some(Delivery { consumer: id, seq, number, latest })
     }
 
     /// Changes the state of a message for its latest delivery.
@@ -163,23 +146,23 @@ impl Keeper {
         is_fenced: bool,
     ) -> Result<Progress, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         match ack_kind {
             AckKind::Done | AckKind::Next(_) => {
                 done!(self.succeed(delivery, is_fenced)?);
                 // The lease was over already, so the workers are behind, see `Consumer::grace_end`.
                 if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
-                    self.catalog.consumer_mut(id)?.late_at = Some(self.now);
+                    self.catalog_mut().consumer_mut(id)?.late_at = Some(self.now());
                 }
             }
             // Only a redrive revives a message that was given up.
             AckKind::InProgress | AckKind::Retry { .. } if !open.phase.is_active() => {}
             AckKind::InProgress => {
-                let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now));
+                let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now()));
                 self.set_open(id, seq, Some(Open { phase, ..open }))?;
             }
             AckKind::Retry { delay_ns } => {
-                let due = self.now.plus_micros(delay_ns / 1000);
+                let due = self.now().plus_micros(delay_ns / 1000);
                 let phase = if delay_ns == 0 { Phase::Due } else { Phase::Delayed(due) };
                 self.retry(id, seq, Open { phase, ..open })?;
                 self.advise(Event::Retried, id, seq, open)?;
@@ -206,25 +189,25 @@ impl Keeper {
         is_fenced: bool,
     ) -> Result<Progress<bool>, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         // An unfenced worker that repeats itself after a whole lease is late.
         let is_repeated = self
-            .finished
+            .finished()
             .get(&number)
-            .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now));
+            .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now()));
         if is_repeated || !consumer.acknowledges() {
             // A fenced worker must not hear that it still has a finished message.
             let finishes = ack_kind.is_success() || matches!(ack_kind, AckKind::Terminate { .. });
             return Ok(Progress::Done(!is_fenced || finishes));
         }
 
-        let was_issued = (1..=self.catalog.tenant.delivery).contains(&number);
+        let was_issued = (1..=self.catalog().tenant.delivery).contains(&number);
         if is_fenced || !was_issued {
             return Ok(Progress::Done(false));
         }
         if ack_kind.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
             done!(self.succeed(delivery, false)?);
-            self.catalog.consumer_mut(id)?.late_at = Some(self.now);
+            self.catalog_mut().consumer_mut(id)?.late_at = Some(self.now());
             return Ok(Progress::Done(true));
         }
 
@@ -236,12 +219,13 @@ impl Keeper {
     /// Finishes a message if it is open. With the policy `all`, each lower sequence takes one step before that.
     fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<Progress, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
-        let consumer = self.catalog.consumer(id)?;
+        let cursor = self.job_cursor();
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer(id)?;
         if consumer.row.config.ack_policy == AckPolicy::All {
             // The cursor keeps later steps from passing the same uncovered messages again.
-            let cursor = self.job.as_ref().map_or(0, |job| job.cursor);
             for (&lower, &open) in consumer.open().range(cursor..seq) {
-                self.cache.visit(1);
+                cache.visit(1);
                 // With a fence, a message that was delivered again after this one belongs to its new worker.
                 let is_covered = if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
                 if is_covered {
@@ -252,11 +236,11 @@ impl Keeper {
             }
         }
         if let Some(&open) = consumer.open().get(&seq) {
-            let before = self.cache.deadline;
+            let before = cache.deadline;
             let is_exempt = consumer.row.config.synced() == Synced::Nothing;
             self.count_done(id, seq, open.delivery)?;
             if is_exempt {
-                self.cache.relax(before, Deadline::Soon);
+                self.cache_mut().relax(before, Deadline::Soon);
             }
         }
         Ok(Progress::Done(()))
@@ -264,7 +248,7 @@ impl Keeper {
 
     pub(in crate::keeper) fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
         self.finish(id, seq)?;
-        self.catalog.tenant.acknowledged += 1;
+        self.catalog_mut().tenant.acknowledged += 1;
         self.remember(id, number)
     }
 
@@ -273,18 +257,18 @@ impl Keeper {
         if number == 0 {
             return Ok(());
         }
-        let until = self.catalog.consumer(id)?.lease_end(1, self.now);
-        self.finished.insert(number, Finished { consumer: id, until });
-        if self.finished.len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max / 8 {
-            self.finished.pop_first();
+        let until = self.catalog().consumer(id)?.lease_end(1, self.now());
+        self.finished_mut().insert(number, Finished { consumer: id, until });
+        if self.finished().len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max() / 8 {
+            self.finished_mut().pop_first();
         }
-        self.agenda.wake(Owner::Tenant, self.now.plus_millis(ROW_CACHE_MS));
+        self.wake(Owner::Tenant, self.now().plus_millis(ROW_CACHE_MS));
         Ok(())
     }
 
     /// Ends a delivery without success. The message gets the state `open`, unless this was its last delivery.
-    pub(in crate::keeper) fn retry(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
-        if self.catalog.consumer(id)?.row.config.is_last(open.deliveries) {
+    pub(super) fn retry(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
+        if self.catalog().consumer(id)?.row.config.is_last(open.deliveries) {
             return self.give_up(id, seq, open, b"too many deliveries");
         }
         self.set_open(id, seq, Some(open))
@@ -292,22 +276,45 @@ impl Keeper {
 
     /// Ends the pulls of a requester that has gone. Cancels the delivery with the reply subject `reply`, and does not count it as an
     /// attempt.
-    pub(crate) fn undelivered(&mut self, to: &Address, reply: &str) {
+    pub(super) fn undelivered(&mut self, to: &Address, reply: &str) {
         if !self.is_open() {
             return;
         }
         self.lose_requester(to);
-        if let Some(Delivery { consumer: id, seq, latest: Some(open), .. }) = self.delivery(reply)
+        if let Some(Delivery { consumer: id, seq, latest: Some(open), .. }) =
+            self.catalog().delivery(reply, self.sites())
             && matches!(open.phase, Phase::Leased(_))
         {
             let open = Open { deliveries: open.deliveries - 1, delivery: 0, phase: Phase::Due, ..open };
             if self.set_open(id, seq, Some(open)).is_ok() {
-                self.catalog.tenant.delivered -= 1;
+                self.catalog_mut().tenant.delivered -= 1;
             }
             // A worker that leaves again and again must not get its messages free of charge.
-            if let Ok(consumer) = self.catalog.consumer_mut(id) {
+            if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
                 consumer.replay_to(seq);
             }
         }
+    }
+}
+
+impl Catalog {
+    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`, or its form for this store.
+    pub(in crate::keeper) fn delivery(&self, subject: &str, sites: &Sites) -> Option<Delivery> {
+        // Another store may have a consumer with the same names.
+        if Addressed::parse(subject).is_some_and(|addressed| addressed.store != sites.own_name()) {
+            return None;
+        }
+        let subject = home_form(subject);
+        // The tenth token is empty if the subject has no more than nine.
+        let mut tokens = Tokens::of(&subject);
+        let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
+        let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
+        let id = self.consumer_id(stream, consumer).ok().filter(|id| !self.is_of_copy(*id))?;
+        let seq = seq.parse().ok()?;
+        let number = number.parse().ok()?;
+        let open = self.consumer(id).ok()?.open().get(&seq).copied();
+        // An open message that no worker has got has the delivery number 0.
+        let latest = open.filter(|open| open.delivery == number && number != 0);
+        Some(Delivery { consumer: id, seq, number, latest })
     }
 }

@@ -4,6 +4,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;
 use serde_json::{Value, json};
 
+use super::host::Consumers;
 use crate::keeper::gate::Stop;
 use crate::keeper::publishing::directives::Header;
 use crate::keeper::publishing::messages::READ_AHEAD;
@@ -11,18 +12,12 @@ use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::advisory::{Event, reason_text};
 use crate::keeper::requests::answers::Page;
 use crate::keeper::steps::job::Scope;
-use crate::keeper::{ConsumerId, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{ConsumerId, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::rows::{Entry, Open, Phase};
 
-impl Keeper {
+impl Consumers<'_> {
     /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
-    pub(in crate::keeper) fn give_up(
-        &mut self,
-        id: ConsumerId,
-        seq: u64,
-        open: Open,
-        reason: &[u8],
-    ) -> Result<(), StepError> {
+    pub(super) fn give_up(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
         let is_new = open.phase != Phase::Dead;
         match self.move_to_dead_letters(id, seq, open, reason) {
             Err(StepError::Refused(_)) if is_new => {
@@ -31,20 +26,20 @@ impl Keeper {
             }
             Err(StepError::Refused(_)) => {}
             Err(error) => return Err(error),
-            Ok(()) => self.catalog.consumer_mut(id)?.letters += 1,
+            Ok(()) => self.catalog_mut().consumer_mut(id)?.letters += 1,
         }
         if is_new {
-            self.catalog.consumer_mut(id)?.gave_up_at = Some(self.now);
-            self.catalog.tenant.dead += 1;
+            self.catalog_mut().consumer_mut(id)?.gave_up_at = Some(self.now());
+            self.catalog_mut().tenant.dead += 1;
         }
         Ok(())
     }
 
     fn move_to_dead_letters(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
-        let config = &self.catalog.consumer(id)?.row.config;
+        let config = &self.catalog().consumer(id)?.row.config;
         config.dead_letter().ok_or_else(ApiError::stream_not_found)?;
         let consumer = config.name.clone();
-        let stream = self.catalog.stream(id.stream)?.row.config.name.clone();
+        let stream = self.catalog().stream(id.stream)?.row.config.name.clone();
         let message = self.message(id.stream, seq, 1)?;
         let subject = message.subject().clone();
         let facts = [
@@ -67,22 +62,22 @@ impl Keeper {
     }
 
     pub(in crate::keeper) fn list_dead(&mut self, id: ConsumerId, offset: usize) -> Result<Value, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        self.visit(self.catalog().consumer(id)?.phases.dead.len());
+        let consumer = self.catalog().consumer(id)?;
         let item =
             |seq: &u64| json!({ "seq": seq, "deliveries": consumer.open().get(seq).map(|open| open.deliveries) });
         let dead = &consumer.phases.dead;
-        self.cache.visit(dead.len());
         Ok(self.page("messages", Page { total: dead.len(), offset, limit: 1024 }, dead.iter().skip(offset).map(item)))
     }
 
     /// Makes the dead messages of a consumer due, one in each step. Their deliveries are counted from 1 again.
     pub(in crate::keeper) fn redrive_dead(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let first = consumer.phases.dead.first().and_then(|seq| consumer.open().get_key_value(seq));
         let Some((&seq, dead)) = first else { return Ok(Progress::Done(json!({ "redriven": self.job().done }))) };
         let revived = consumer.undelivered(dead.order);
         self.set_open(id, seq, Some(revived))?;
-        self.catalog.consumer_mut(id)?.replay_to(seq);
+        self.catalog_mut().consumer_mut(id)?.replay_to(seq);
         self.job().done += 1;
         Ok(Progress::More)
     }
@@ -99,7 +94,7 @@ impl Keeper {
         let Scope { stream, last } = self.scope(name)?;
         let cursor = self.job().cursor;
         self.job().may_step_aside = true;
-        if self.catalog.stream(stream)?.row.config.deny_delete {
+        if self.catalog().stream(stream)?.row.config.deny_delete {
             return Err(ApiError::cannot_delete().into());
         }
         let seq = match self.entries(stream, cursor)?.first() {

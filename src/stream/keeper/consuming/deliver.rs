@@ -5,12 +5,13 @@ use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
 use glocal_core::time::Time;
 
+use super::host::{Consumers, Parts};
 use super::priority::{Choice, PIN_HEADER, pin_text};
 use super::pull::{Pull, Pulls};
 use crate::config::{AckPolicy, PriorityPolicy, Synced};
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::requests::answers::rewrite;
-use crate::keeper::{Answer, ConsumerId, Deadline, Keeper, Owner, Progress, StepError, Target, done};
+use crate::keeper::{Answer, ConsumerId, Deadline, Owner, Progress, StepError, Target, done};
 use crate::rows::{Open, Phase};
 
 /// Reason why a consumer delivers nothing now.
@@ -32,55 +33,57 @@ struct Candidate {
     open: Open,
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Makes one step of a consumer's work. When all is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
-        if self.catalog.is_of_copy(id) {
-            return self.copies().maintain_copy(id);
+        if self.catalog().is_of_copy(id) {
+            return self.maintain_copy(id);
         }
-        let now = self.now;
-        let Ok(consumer) = self.catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
+        let now = self.now();
+        let Parts { catalog, cache, budget, output, clock, .. } = self.parts();
+        let Ok(consumer) = catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
         // A pull counts as use until its end, so this comes before the expiry.
         if !consumer.pulls.queue.is_empty() {
             consumer.used_at = now;
         }
-        let visited = consumer.pulls.expire(now, &consumer.position, &mut self.budget, &mut self.output);
-        self.cache.visit(visited);
+        let visited = consumer.pulls.expire(now, &consumer.position, budget, output);
+        cache.visit(visited);
         let pause_ns = consumer.row.config.pause_ns();
-        let resumes_at = (pause_ns > self.clock.ns).then(|| self.clock.time_at(pause_ns));
+        let resumes_at = (pause_ns > clock.ns).then(|| clock.time_at(pause_ns));
 
         self.beat(id)?;
         self.expire_pin(id)?;
 
         // Leases end first, so that their messages are delivered before new ones.
-        let paid_at = Some(self.catalog.consumer(id)?.failures_paid_at).filter(|time| *time > now);
+        let paid_at = Some(self.catalog().consumer(id)?.failures_paid_at).filter(|time| *time > now);
         if paid_at.is_none() {
             done!(self.end_wait(id)?);
         }
         done!(self.choose_again(id)?);
-        self.catalog.recount(id);
+        self.catalog_mut().recount(id);
         let idle_reason = if resumes_at.is_some() { IdleReason::Idle } else { done!(self.feed(id)?) };
 
         let has_memory = self.has_memory();
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, agenda, output, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         match idle_reason {
             // Pulls with `no_wait` stay, because "no messages" would be wrong.
             IdleReason::Blocked => {
-                self.agenda.blocked.insert(id);
+                agenda.blocked.insert(id);
             }
             IdleReason::Paced => {
                 let visited = consumer.pulls.limit_no_wait(now.plus_millis(PACED_PULL_MS_MAX));
-                self.cache.visit(visited);
+                cache.visit(visited);
             }
             IdleReason::Idle => {
-                let visited = consumer.pulls.end_no_wait(&mut self.output);
-                self.cache.visit(visited);
+                let visited = consumer.pulls.end_no_wait(output);
+                cache.visit(visited);
             }
         }
 
         done!(self.look_ahead(id)?);
 
-        let consumer = self.catalog.consumer_mut(id)?;
+        let consumer = self.catalog_mut().consumer_mut(id)?;
         let config = &consumer.row.config;
         let has_pulls = !consumer.pulls.queue.is_empty();
         // A worker may be busy with pulled messages, but a push consumer without listeners has no worker.
@@ -118,24 +121,24 @@ impl Keeper {
             pulls.wakes_at,
             pulls.signals.heartbeat_at,
         ];
-        self.catalog.recount(id);
+        self.catalog_mut().recount(id);
         Ok(Progress::Done(times.into_iter().flatten().min()))
     }
 
     /// Ends the leases and delays that are over, one in each step.
     fn end_wait(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let Some(&(end, seq)) = consumer.phases.waiting.first() else { return Ok(Progress::Done(())) };
         // An acknowledgement that has arrived in time may still be in the queue.
-        if end > self.undecided_since.unwrap_or(self.now) {
+        if end > self.undecided_since().unwrap_or(self.now()) {
             return Ok(Progress::Done(()));
         }
         let Some(&open) = consumer.open().get(&seq) else { return Ok(Progress::Done(())) };
 
         match consumer.grace_end(open) {
             // Rows do not have the ends of leases, so this change needs no commit.
-            Some(end) if end > self.now => {
-                self.catalog.consumer_mut(id)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
+            Some(end) if end > self.now() => {
+                self.catalog_mut().consumer_mut(id)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
             }
             _ => self.retry(id, seq, Open { phase: Phase::Due, ..open })?,
         }
@@ -144,7 +147,7 @@ impl Keeper {
 
     /// Serves the waiting pulls, with one message in each step.
     fn feed(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
-        if self.catalog.consumer(id)?.pulls.queue.is_empty() {
+        if self.catalog().consumer(id)?.pulls.queue.is_empty() {
             return Ok(Progress::Done(IdleReason::Idle));
         }
         match self.serve_next(id) {
@@ -164,13 +167,14 @@ impl Keeper {
             return Ok(Progress::Done(IdleReason::Paced));
         };
         done!(self.expire_before_delivery(id.stream, candidate.seq)?);
-        let consumer = self.catalog.consumer_mut(id)?;
-        if consumer.is_stalled(&self.flow) {
+        let Parts { catalog, cache, flow, output, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
+        if consumer.is_stalled(flow) {
             return Ok(Progress::Done(IdleReason::Blocked));
         }
-        let choice = consumer.choose_pull(&self.flow);
+        let choice = consumer.choose_pull(flow);
         let pulls = &mut consumer.pulls.queue;
-        self.cache.visit(match (choice, consumer.row.config.priority_policy) {
+        cache.visit(match (choice, consumer.row.config.priority_policy) {
             (Choice::Serve(first), PriorityPolicy::None) => first,
             _ => pulls.len(),
         });
@@ -186,7 +190,7 @@ impl Keeper {
                 self.deliver(id, candidate)?;
             }
             Choice::Reject(index) => {
-                self.output.answers.extend(pulls.remove(index).map(|pull| pull.end(StatusLine::WrongPin)));
+                output.answers.extend(pulls.remove(index).map(|pull| pull.end(StatusLine::WrongPin)));
             }
             Choice::Blocked => return Ok(Progress::Done(IdleReason::Blocked)),
             Choice::Nobody => return Ok(Progress::Done(IdleReason::Idle)),
@@ -196,11 +200,11 @@ impl Keeper {
 
     /// Returns the candidate if the tenant's rates allow its delivery. Otherwise returns a new message that can overtake it.
     fn within_rates(&mut self, id: ConsumerId, candidate: Candidate) -> Result<Progress<Option<Candidate>>, StepError> {
-        let consumer = self.catalog.consumer(id)?;
-        if consumer.failures_paid_at > self.now {
+        let consumer = self.catalog().consumer(id)?;
+        if consumer.failures_paid_at > self.now() {
             return Ok(Progress::Done(None));
         }
-        if consumer.repeats_at <= self.now || !consumer.is_repeat(candidate.seq, candidate.open) {
+        if consumer.repeats_at <= self.now() || !consumer.is_repeat(candidate.seq, candidate.open) {
             return Ok(Progress::Done(Some(candidate)));
         }
         // With the policy `all`, the acknowledgement of a later message would finish the waiting one.
@@ -208,13 +212,13 @@ impl Keeper {
             return Ok(Progress::Done(None));
         }
         let new = done!(self.next_new_message(id)?);
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         Ok(Progress::Done(new.filter(|new| !consumer.is_repeat(new.seq, new.open))))
     }
 
     /// Finds the next message of a consumer: first those that are due again, then new ones.
     fn next_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let config = &consumer.row.config;
         let phases = &consumer.phases;
         let waiting = phases.waiting.len() as u64;
@@ -237,7 +241,7 @@ impl Keeper {
 
     /// Finds the first message that is not open, if the consumer has room for it.
     fn next_new_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let config = &consumer.row.config;
         let phases = &consumer.phases;
         let active = (phases.waiting.len() + phases.due.len()) as u64;
@@ -250,8 +254,8 @@ impl Keeper {
         }
 
         let Some(entry) = done!(self.next_match(id)?) else { return Ok(Progress::Done(None)) };
-        let consumer = self.catalog.consumer(id)?;
-        let order = self.catalog.order(&consumer.row.config, &entry.subject);
+        let consumer = self.catalog().consumer(id)?;
+        let order = self.catalog().order(&consumer.row.config, &entry.subject);
         let seq = entry.seq;
         let open = Open { deliveries: 0, delivery: 0, order, phase: Phase::Held };
         if consumer.must_hold(order) {
@@ -264,7 +268,7 @@ impl Keeper {
 
     /// Gives a message to the first pull.
     fn deliver(&mut self, id: ConsumerId, Candidate { seq, open }: Candidate) -> Result<(), StepError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let acknowledges = consumer.acknowledges();
         // New messages are read in sequence, and repeated ones lie anywhere.
         let ahead = if seq >= consumer.next_new() { READ_AHEAD } else { 1 };
@@ -275,7 +279,7 @@ impl Keeper {
         // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first change.
         let is_deleted = !acknowledges && self.prepare_finish(id, seq)?;
 
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let Some(to) = consumer.pulls.queue.front().map(|pull| pull.to.clone()) else { return Ok(()) };
         let mut headers = message.headers().clone();
         if consumer.row.config.headers_only {
@@ -289,40 +293,41 @@ impl Keeper {
 
         let deliveries = open.deliveries.saturating_add(1);
         // A number that can be acknowledged must never repeat in the tenant, see `Consumer::late_floor`.
-        let delivery = 1 + if acknowledges { self.catalog.tenant.delivery } else { consumer.position.delivery };
+        let delivery = 1 + if acknowledges { self.catalog().tenant.delivery } else { consumer.position.delivery };
         let pending = if open.deliveries == 0 { consumer.pending() - 1 } else { consumer.pending() };
-        let stream = &self.catalog.stream(id.stream)?.row.config.name;
+        let stream = &self.catalog().stream(id.stream)?.row.config.name;
         let name = &consumer.row.config.name;
         let reply = acknowledgement_subject(stream, name, [deliveries.into(), seq, delivery, message.ns(), pending]);
         // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
-        let reply = if acknowledges { self.sites.own_form(reply) } else { reply };
+        let reply = if acknowledges { self.sites().own_form(reply) } else { reply };
         let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
         let Some(message) = self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open))? else {
             return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));
         };
         let target = Target::Requester { to, shown: Some(message.subject) };
-        self.output.answers.push(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
+        self.send(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
 
-        let consumer = self.catalog.consumer(id)?;
-        let before = self.cache.deadline;
+        let consumer = self.catalog().consumer(id)?;
+        let before = self.cache().deadline;
         let is_exempt = consumer.row.config.synced() != Synced::All;
         if acknowledges {
-            let phase = Phase::Leased(consumer.lease_end(deliveries, self.now));
+            let phase = Phase::Leased(consumer.lease_end(deliveries, self.now()));
             self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
-            self.catalog.tenant.delivery = delivery;
+            self.catalog_mut().tenant.delivery = delivery;
         } else {
             self.set_open(id, seq, None)?;
         }
-        self.catalog.tenant.delivered += 1;
+        self.catalog_mut().tenant.delivered += 1;
         if let Some(pin) = pin {
             self.pin(id, pin)?;
         }
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         if open.deliveries > 0 {
-            consumer.retried_at = Some(self.now);
+            consumer.retried_at = Some(now);
         }
-        consumer.pulls.serve(bytes, self.now);
-        let position = consumer.position_mut(&mut self.cache);
+        consumer.pulls.serve(bytes, now);
+        let position = consumer.position_mut(cache);
         position.delivery = delivery;
         position.delivered = position.delivered.max(seq);
         self.after_push(id, bytes)?;
@@ -330,7 +335,7 @@ impl Keeper {
             self.remove(id.stream, seq)?;
         }
         if is_exempt {
-            self.cache.relax(before, Deadline::Soon);
+            self.cache_mut().relax(before, Deadline::Soon);
         }
         Ok(())
     }
@@ -342,14 +347,15 @@ impl Keeper {
         seq: u64,
         open: Option<Open>,
     ) -> Result<(), StepError> {
-        let consumer = self.catalog.consumer_mut(id)?;
+        let Parts { catalog, cache, agenda, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         if seq > consumer.position.looked {
-            let position = consumer.position_mut(&mut self.cache);
+            let position = consumer.position_mut(cache);
             position.looked = seq;
-            position.pending = self.cache.lowered(position.pending, 1);
+            position.pending = cache.lowered(position.pending, 1);
         }
-        consumer.set(seq, open, &mut self.cache);
-        self.agenda.wake(Owner::Consumer(id), self.now);
+        consumer.set(seq, open, cache);
+        agenda.wake(Owner::Consumer(id), now);
         Ok(())
     }
 
@@ -360,11 +366,11 @@ impl Keeper {
         is_forbidden: bool,
         status: impl FnOnce(&Pull) -> Answer,
     ) -> Result<(), StepError> {
-        let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
+        let Some(pull) = self.catalog_mut().consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
         if self.push_config(id).is_some() {
             self.note_unbound(id, &pull, is_forbidden);
         } else {
-            self.output.answers.push(status(&pull));
+            self.send(status(&pull));
         }
         Ok(())
     }

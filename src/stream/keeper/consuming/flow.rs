@@ -12,8 +12,9 @@ use glocal_core::limits::WINDOW_IDLE_MS;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
+use super::host::{Consumers, Parts};
 use super::pull::Pull;
-use crate::keeper::{Address, Keeper, Operation, Owner};
+use crate::keeper::{Address, Operation, Owner};
 
 /// Session of a client, as in its [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +96,7 @@ impl Flow {
     }
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Handles a message under `$JS.FC.`. Those of a broker concern only the session that has sent them, so they need no permission.
     pub(in crate::keeper) fn control_flow(&mut self, operation: &Operation) {
         let ended = operation.subject.strip_prefix(END_PREFIX);
@@ -114,66 +115,68 @@ impl Keeper {
     }
 
     fn credit(&mut self, session: Session, bytes: u64) {
-        let Some(under_way) = self.flow.sessions.get_mut(&session) else { return };
+        let now = self.now();
+        let Some(under_way) = self.flow_mut().sessions.get_mut(&session) else { return };
         // Credit can arrive for deliveries whose count was forgotten.
         under_way.bytes = under_way.bytes.saturating_sub(bytes);
-        under_way.forgets_at = self.now.plus_millis(WINDOW_IDLE_MS);
+        under_way.forgets_at = now.plus_millis(WINDOW_IDLE_MS);
         self.wake_blocked();
     }
 
     /// Ends the pulls with one reply subject at the consumer `<stream>.<consumer>`.
     fn end_pulls_of(&mut self, from: &Address, names: &str) {
+        let Parts { catalog, cache, agenda, now, .. } = self.parts();
         let Some((stream, consumer)) = names.split_once('.') else { return };
-        let Ok(id) = self.catalog.consumer_id(stream, consumer) else { return };
-        let Some(consumer) = self.catalog.consumer_mut(id).ok().filter(|consumer| !consumer.row.config.is_push())
-        else {
+        let Ok(id) = catalog.consumer_id(stream, consumer) else { return };
+        let Some(consumer) = catalog.consumer_mut(id).ok().filter(|consumer| !consumer.row.config.is_push()) else {
             return;
         };
         let before = consumer.pulls.queue.len();
-        self.cache.visit(before);
+        cache.visit(before);
         consumer.pulls.queue.retain(|pull| pull.to != *from);
         if consumer.pulls.queue.len() < before {
-            consumer.used_at = self.now;
-            self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+            consumer.used_at = now;
+            agenda.wake(Owner::Consumer(consumer.id), now);
         }
     }
 
     /// Stops or resumes deliveries to a broker.
-    pub(crate) fn set_congested(&mut self, origin: BrokerIndex, is_congested: bool) {
+    pub(super) fn set_congested(&mut self, origin: BrokerIndex, is_congested: bool) {
         if is_congested {
-            self.flow.congested.insert(origin);
-        } else if self.flow.congested.remove(&origin) {
+            self.flow_mut().congested.insert(origin);
+        } else if self.flow_mut().congested.remove(&origin) {
             self.wake_blocked();
         }
     }
 
     /// Makes the next step end the pulls from a lost broker. Their statuses arrive only if the broker is back soon.
-    pub(crate) fn lose_origin(&mut self, origin: BrokerIndex) {
-        self.flow.lost.insert(origin);
+    pub(super) fn lose_origin(&mut self, origin: BrokerIndex) {
+        self.flow_mut().lost.insert(origin);
     }
 
     /// Makes the next step end the pulls of a requester that has not received a delivery.
-    pub(in crate::keeper) fn lose_requester(&mut self, to: &Address) {
-        self.flow.lose(to.clone());
+    pub(super) fn lose_requester(&mut self, to: &Address) {
+        self.flow_mut().lose(to.clone());
         // No credit comes for that delivery.
-        if self.flow.sessions.remove(&Session::of(to)).is_some() {
+        if self.flow_mut().sessions.remove(&Session::of(to)).is_some() {
             self.wake_blocked();
         }
     }
 
     fn wake_blocked(&mut self) {
-        self.cache.visit(self.agenda.blocked.len());
-        for id in std::mem::take(&mut self.agenda.blocked) {
-            self.agenda.wake(Owner::Consumer(id), self.now);
+        self.visit(self.agenda().blocked.len());
+        for id in std::mem::take(&mut self.agenda_mut().blocked) {
+            self.wake(Owner::Consumer(id), self.now());
         }
     }
 
     /// Forgets the counts of idle sessions, and ends their pulls if their windows were full. Returns the time of the next call.
     pub(in crate::keeper) fn forget_idle_windows(&mut self) -> Option<Time> {
-        let Flow { sessions, stalled, .. } = &mut self.flow;
-        self.cache.visit(sessions.len());
+        let Parts { cache, flow, now, .. } = self.parts();
+        let Flow { sessions, stalled, .. } = flow;
+        cache.visit(sessions.len());
         sessions.retain(|session, under_way| {
-            let is_idle = under_way.forgets_at <= self.now;
+            let is_idle = under_way.forgets_at <= now;
             if is_idle && under_way.bytes >= under_way.window_bytes {
                 stalled.insert(*session);
             }
@@ -184,29 +187,30 @@ impl Keeper {
 
     /// Ends the pulls of requesters, brokers and sessions that take no deliveries any more.
     pub(in crate::keeper) fn end_dead_pulls(&mut self) {
-        if !self.flow.ends_pulls() {
+        if !self.flow().ends_pulls() {
             return;
         }
-        let gone = std::mem::take(&mut self.flow.gone);
-        let lost = std::mem::take(&mut self.flow.lost);
-        let stalled = std::mem::take(&mut self.flow.stalled);
-        self.flow.sessions.retain(|session, _| !lost.contains(&session.origin));
-        self.listeners.forget(|to| lost.contains(&to.origin) || gone.contains(to));
-        self.cache.visit(self.catalog.consumers.len() + self.catalog.pulls + self.flow.len() + self.listeners.len());
+        let gone = std::mem::take(&mut self.flow_mut().gone);
+        let lost = std::mem::take(&mut self.flow_mut().lost);
+        let stalled = std::mem::take(&mut self.flow_mut().stalled);
+        self.flow_mut().sessions.retain(|session, _| !lost.contains(&session.origin));
+        self.listeners_mut().forget(|to| lost.contains(&to.origin) || gone.contains(to));
+        self.visit(self.catalog().consumers.len() + self.catalog().pulls + self.flow().len() + self.listeners().len());
         if !stalled.is_empty() {
             // Their listeners stay, and have a new window.
             self.wake_blocked();
         }
 
-        for consumer in self.catalog.consumers.values_mut() {
+        let Parts { catalog, agenda, output, quota, now, .. } = self.parts();
+        for consumer in catalog.consumers.values_mut() {
             // A copy asks again when it has a new route, or after a silence.
             if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
                 if run.may_rest() {
                     // That silence would be long.
-                    self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+                    output.answers.extend(run.interruption(quota.payload_bytes));
                 }
                 // Its next step frees the charge for the run.
-                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+                agenda.wake(Owner::Consumer(consumer.id), now);
             }
             let before = consumer.pulls.queue.len();
             let is_push = consumer.row.config.is_push();
@@ -214,13 +218,13 @@ impl Keeper {
                 let is_lost = lost.contains(&pull.to.origin);
                 let is_told = !is_push && (is_lost || stalled.contains(&Session::of(&pull.to)));
                 if is_told {
-                    self.output.answers.push(pull.end(StatusLine::RequestTimeout));
+                    output.answers.push(pull.end(StatusLine::RequestTimeout));
                 }
                 !is_told && !is_lost && !gone.contains(&pull.to)
             });
             if consumer.pulls.queue.len() < before {
-                consumer.used_at = self.now;
-                self.agenda.wake(Owner::Consumer(consumer.id), self.now);
+                consumer.used_at = now;
+                agenda.wake(Owner::Consumer(consumer.id), now);
             }
         }
     }

@@ -18,9 +18,10 @@ use glocal_core::limits::{
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
+use super::host::{Consumers, Parts};
 use super::pull::{Pull, Pulls, window_bytes};
 use crate::config::ConsumerConfig;
-use crate::keeper::{Address, Answer, ConsumerId, Keeper, Operation, Owner, Rights};
+use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Rights};
 
 /// Identity of a listener. The listeners of one consumer are next to each other in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,16 +107,22 @@ impl Listeners {
         let keys = self.all.range(&first..).map(|(key, _)| key);
         keys.take_while(|key| key.subject == first.subject && key.group == first.group).cloned().collect()
     }
+
+    /// Checks that one more consumer may have the deliver subject of a configuration.
+    pub(in crate::keeper) fn check_deliver_subject(&self, config: &ConsumerConfig) -> Result<(), ApiError> {
+        let others = self.consumers.get(config.deliver_subject.as_str()).map_or(0, Vec::len);
+        if others < SUBJECT_CONSUMERS_MAX { Ok(()) } else { Err(ApiError::too_many_consumers()) }
+    }
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Returns the subjects that the home must announce (true) or withdraw (false) since the last call.
-    pub(crate) fn take_deliver_subjects(&mut self) -> Vec<(Arc<str>, bool)> {
+    pub(super) fn take_deliver_subjects(&mut self) -> Vec<(Arc<str>, bool)> {
         // Before the consumers are read, all subjects would seem unused.
         if !self.is_open() {
             return Vec::new();
         }
-        let Listeners { consumers, changed, .. } = &mut self.listeners;
+        let Listeners { consumers, changed, .. } = self.listeners_mut();
         std::mem::take(changed)
             .into_iter()
             .map(|subject| (Arc::clone(&subject), consumers.contains_key(&subject)))
@@ -123,19 +130,20 @@ impl Keeper {
     }
 
     /// Handles `$JS.FC.LISTEN`.
-    pub(in crate::keeper) fn listen(&mut self, operation: &Operation) {
+    pub(super) fn listen(&mut self, operation: &Operation) {
         let Some(key) = ListenerKey::of(operation) else { return };
-        if self.listeners.len() >= TENANT_LISTENERS_MAX && !self.listeners.all.contains_key(&key) {
-            self.requests.refused += 1;
+        if self.listeners().len() >= TENANT_LISTENERS_MAX && !self.listeners().all.contains_key(&key) {
+            self.count_refused_request();
             return;
         }
-        let ends_at = self.now.plus_millis(LISTENER_SILENT_MS_MAX);
+        let ends_at = self.now().plus_millis(LISTENER_SILENT_MS_MAX);
         let window_bytes = window_bytes(operation);
         let rights = Arc::clone(&operation.rights);
         let new = Listener { rights, window_bytes, ends_at, is_bound: false, is_told: false };
-        let listener = self.listeners.all.entry(key.clone()).or_insert(new);
+        let Parts { agenda, listeners, .. } = self.parts();
+        let listener = listeners.all.entry(key.clone()).or_insert(new);
         listener.ends_at = ends_at;
-        self.agenda.wake(Owner::Tenant, ends_at);
+        agenda.wake(Owner::Tenant, ends_at);
         if listener.is_bound && listener.window_bytes == window_bytes {
             return;
         }
@@ -143,7 +151,7 @@ impl Keeper {
         listener.is_bound = true;
         listener.window_bytes = window_bytes;
         let to = key.address();
-        for id in self.listeners.consumers_of(&key.subject) {
+        for id in self.listeners().consumers_of(&key.subject) {
             let Some(pulls) = self.pulls_for(id, &key) else { continue };
             match pulls.queue.iter_mut().find(|pull| pull.to == to) {
                 Some(pull) => pull.window_bytes = window_bytes,
@@ -153,7 +161,7 @@ impl Keeper {
     }
 
     /// Handles `$JS.FC.LEAVE`.
-    pub(in crate::keeper) fn leave(&mut self, operation: &Operation) {
+    pub(super) fn leave(&mut self, operation: &Operation) {
         if let Some(key) = ListenerKey::of(operation) {
             self.remove_listener(&key);
         }
@@ -162,20 +170,21 @@ impl Keeper {
     /// Forgets the listeners whose brokers have fallen silent. Returns the time of the next call.
     pub(in crate::keeper) fn forget_silent_listeners(&mut self) -> Option<Time> {
         // A notice that has arrived in time may still be in the queue.
-        let now = self.undecided_since.unwrap_or(self.now);
-        self.cache.visit(self.listeners.len());
-        for (key, _) in self.listeners.all.iter().filter(|(_, listener)| listener.ends_at <= now) {
-            self.flow.lose(key.address());
+        let now = self.undecided_since().unwrap_or(self.now());
+        let Parts { cache, listeners, flow, .. } = self.parts();
+        cache.visit(listeners.len());
+        for (key, _) in listeners.all.iter().filter(|(_, listener)| listener.ends_at <= now) {
+            flow.lose(key.address());
         }
-        self.listeners.all.values().map(|listener| listener.ends_at).min()
+        listeners.all.values().map(|listener| listener.ends_at).min()
     }
 
     fn remove_listener(&mut self, key: &ListenerKey) {
-        if self.listeners.all.remove(key).is_none() {
+        if self.listeners_mut().all.remove(key).is_none() {
             return;
         }
         let to = key.address();
-        for id in self.listeners.consumers_of(&key.subject) {
+        for id in self.listeners().consumers_of(&key.subject) {
             let Some(pulls) = self.pulls_for(id, key) else { continue };
             let Some(index) = pulls.queue.iter().position(|pull| pull.to == to) else { continue };
             pulls.queue.remove(index);
@@ -185,32 +194,34 @@ impl Keeper {
 
     /// Returns the bound listeners of a consumer for a search, if the consumer has the group of a listener.
     fn pulls_for(&mut self, id: ConsumerId, key: &ListenerKey) -> Option<&mut Pulls> {
-        let consumer = self.catalog.consumer_mut(id).ok()?;
-        self.cache.visit(1 + consumer.pulls.queue.len());
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id).ok()?;
+        cache.visit(1 + consumer.pulls.queue.len());
         (consumer.row.config.deliver_group == *key.group).then_some(&mut consumer.pulls)
     }
 
     /// Binds a listener to a consumer that does not have it, if there is room and the listener may read all its messages.
     fn bind(&mut self, id: ConsumerId, key: &ListenerKey) {
-        let Some(listener) = self.listeners.all.get(key) else { return };
+        let now = self.now();
+        let Some(listener) = self.listeners().all.get(key) else { return };
         let pull = Pull::endless(key.address(), Arc::clone(&listener.rights), listener.window_bytes);
-        let Ok(consumer) = self.catalog.consumer(id) else { return };
+        let Ok(consumer) = self.catalog().consumer(id) else { return };
         let bound = consumer.pulls.queue.len();
-        let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
+        let is_crowded = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
         // As with pulls, each consumer may have one.
         if (is_crowded && bound > 0) || (key.group.is_empty() && bound >= PLAIN_LISTENERS_MAX) {
-            self.requests.refused += 1;
+            self.count_refused_request();
             return self.note_refused(key, false);
         }
         if self.check_rights(id, &*pull.rights).is_err() {
             return self.note_refused(key, true);
         }
 
-        let Ok(consumer) = self.catalog.consumer_mut(id) else { return };
+        let Ok(consumer) = self.catalog_mut().consumer_mut(id) else { return };
         if bound == 0 {
             // Requests of flow control for earlier listeners get no answer.
             consumer.pulls = Pulls::default();
-            consumer.pulls.signals.note_activity(&consumer.row.config, self.now);
+            consumer.pulls.signals.note_activity(&consumer.row.config, now);
         }
         consumer.pulls.queue.push_back(pull);
         self.note_bound(id);
@@ -218,45 +229,40 @@ impl Keeper {
 
     /// Notes that the listeners of a consumer have changed.
     fn note_bound(&mut self, id: ConsumerId) {
-        if let Ok(consumer) = self.catalog.consumer_mut(id) {
-            consumer.used_at = self.now;
+        let now = self.now();
+        if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
+            consumer.used_at = now;
         }
-        self.catalog.recount(id);
-        self.agenda.wake(Owner::Consumer(id), self.now);
+        self.catalog_mut().recount(id);
+        self.wake(Owner::Consumer(id), now);
     }
 
     /// Notes that a consumer has refused a listener. The client is told once if it lacks a permission.
     fn note_refused(&mut self, key: &ListenerKey, is_forbidden: bool) {
-        let Some(listener) = self.listeners.all.get_mut(key) else { return };
+        let Some(listener) = self.listeners_mut().all.get_mut(key) else { return };
         listener.is_bound = false;
         if is_forbidden && !listener.is_told {
             listener.is_told = true;
-            self.output.answers.push(Answer::status(key.address(), StatusLine::PermissionDenied.line()));
+            self.send(Answer::status(key.address(), StatusLine::PermissionDenied.line()));
         }
     }
 
     /// Notes that the caller has removed the pull of a listener from a consumer, because its next message has failed.
-    pub(in crate::keeper) fn note_unbound(&mut self, id: ConsumerId, pull: &Pull, is_forbidden: bool) {
-        let Ok(consumer) = self.catalog.consumer(id) else { return };
+    pub(super) fn note_unbound(&mut self, id: ConsumerId, pull: &Pull, is_forbidden: bool) {
+        let Ok(consumer) = self.catalog().consumer(id) else { return };
         let key = ListenerKey::new(&pull.to, &consumer.row.config.deliver_group);
         self.note_refused(&key, is_forbidden);
     }
 
-    /// Checks that one more consumer may have the deliver subject of a configuration.
-    pub(in crate::keeper) fn check_deliver_subject(&self, config: &ConsumerConfig) -> Result<(), ApiError> {
-        let others = self.listeners.consumers.get(config.deliver_subject.as_str()).map_or(0, Vec::len);
-        if others < SUBJECT_CONSUMERS_MAX { Ok(()) } else { Err(ApiError::too_many_consumers()) }
-    }
-
     /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull consumer.
     pub(in crate::keeper) fn open_push(&mut self, id: ConsumerId) {
-        let is_closed = self.catalog.stream(id.stream).is_ok_and(|stream| stream.row.is_closed());
+        let is_closed = self.catalog().stream(id.stream).is_ok_and(|stream| stream.row.is_closed());
         let Some(config) = self.push_config(id).filter(|_| !is_closed) else { return };
         let subject: Arc<str> = config.deliver_subject.as_str().into();
-        let known = self.listeners.matching(config);
-        self.listeners.consumers.entry(Arc::clone(&subject)).or_default().push(id);
-        self.listeners.changed.insert(subject);
-        self.cache.visit(known.len());
+        let known = self.listeners().matching(config);
+        self.listeners_mut().consumers.entry(Arc::clone(&subject)).or_default().push(id);
+        self.listeners_mut().changed.insert(subject);
+        self.visit(known.len());
         for key in known {
             self.bind(id, &key);
         }
@@ -266,28 +272,28 @@ impl Keeper {
     pub(in crate::keeper) fn close_push(&mut self, id: ConsumerId) {
         let Some(config) = self.push_config(id) else { return };
         let subject: Arc<str> = config.deliver_subject.as_str().into();
-        if let Some(consumers) = self.listeners.consumers.get_mut(&subject) {
+        if let Some(consumers) = self.listeners_mut().consumers.get_mut(&subject) {
             consumers.retain(|other| *other != id);
             if consumers.is_empty() {
-                self.listeners.consumers.remove(&subject);
+                self.listeners_mut().consumers.remove(&subject);
             }
         }
-        self.listeners.changed.insert(subject);
-        if let Ok(consumer) = self.catalog.consumer_mut(id) {
+        self.listeners_mut().changed.insert(subject);
+        if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
             consumer.pulls = Pulls::default();
         }
         self.note_bound(id);
     }
 
     /// Returns the configuration of a consumer, if it is a push consumer.
-    pub(in crate::keeper) fn push_config(&self, id: ConsumerId) -> Option<&ConsumerConfig> {
-        self.catalog.consumer(id).ok().map(|consumer| &consumer.row.config).filter(|config| config.is_push())
+    pub(super) fn push_config(&self, id: ConsumerId) -> Option<&ConsumerConfig> {
+        self.catalog().consumer(id).ok().map(|consumer| &consumer.row.config).filter(|config| config.is_push())
     }
 
     /// Returns true if the session of an address listens to a consumer.
     pub(in crate::keeper) fn is_listening(&self, id: ConsumerId, session: &Address) -> bool {
         let Some(config) = self.push_config(id) else { return false };
         let to = Address { inbox: config.deliver_subject.as_str().into(), ..*session };
-        self.listeners.all.contains_key(&ListenerKey::new(&to, &config.deliver_group))
+        self.listeners().all.contains_key(&ListenerKey::new(&to, &config.deliver_group))
     }
 }

@@ -7,8 +7,10 @@ use std::ops::RangeInclusive;
 
 use glocal_core::jetstream::ApiError;
 
+use super::host::{Consumers, Parts};
 use crate::keeper::reading::walk::Walk;
-use crate::keeper::{ConsumerId, Keeper, Owner, Progress, StepError, StreamId};
+use crate::keeper::state::catalog::Catalog;
+use crate::keeper::{ConsumerId, Owner, Progress, StepError, StreamId};
 use crate::key::Key;
 use crate::rows::{Entry, PENDING_BLOCK, Pending, decode_pending, encode_pending};
 use crate::summary::SPAN;
@@ -16,17 +18,18 @@ use crate::summary::SPAN;
 /// Time after which a consumer looks for its next match if that was deleted. A limit may delete many more meanwhile.
 const LOOK_AHEAD_DELAY_MS: u64 = 1000;
 
-impl Keeper {
+impl Consumers<'_> {
     /// Counts a new message at the consumers that it matches, and wakes those with pulls.
     pub(in crate::keeper) fn announce(&mut self, stream: StreamId, seq: u64, subject: &str) {
-        let hasher = self.catalog.hasher();
-        for id in self.catalog.routes.matching(stream, subject, hasher, &mut self.cache) {
-            let Some(consumer) = self.catalog.consumers.get_mut(&id) else { continue };
-            self.cache.visit(2);
+        let Parts { catalog, cache, agenda, now, .. } = self.parts();
+        let hasher = catalog.hasher();
+        for id in catalog.routes.matching(stream, subject, hasher, cache) {
+            let Some(consumer) = catalog.consumers.get_mut(&id) else { continue };
+            cache.visit(2);
             if seq > consumer.position.looked {
-                consumer.add_pending(seq, &mut self.cache);
+                consumer.add_pending(seq, cache);
                 if consumer.note_stored(seq) || !consumer.pulls.queue.is_empty() {
-                    self.agenda.wake(Owner::Consumer(id), self.now);
+                    agenda.wake(Owner::Consumer(id), now);
                 }
             }
         }
@@ -34,33 +37,34 @@ impl Keeper {
 
     /// Takes a deleted message away from the consumers at which it is pending or open.
     pub(in crate::keeper) fn withdraw(&mut self, stream: StreamId, entry: &Entry, is_schedule: bool) {
-        let hasher = self.catalog.hasher();
-        let routes = &self.catalog.routes;
-        let matching = routes.matching(stream, &entry.subject, hasher, &mut self.cache).map(|id| (id, true));
+        let Parts { catalog, cache, agenda, now, .. } = self.parts();
+        let hasher = catalog.hasher();
+        let routes = &catalog.routes;
+        let matching = routes.matching(stream, &entry.subject, hasher, cache).map(|id| (id, true));
         let heirs = routes.heirs(stream, entry.seq).map(|id| (id, false));
         let mut settled = Vec::new();
         for (id, is_match) in matching.chain(heirs) {
-            let Some(consumer) = self.catalog.consumers.get_mut(&id) else { continue };
-            self.cache.visit(2);
-            if consumer.note_deleted(entry.seq, is_schedule, &mut self.cache) {
-                self.agenda.wake(Owner::Consumer(id), self.now);
+            let Some(consumer) = catalog.consumers.get_mut(&id) else { continue };
+            cache.visit(2);
+            if consumer.note_deleted(entry.seq, is_schedule, cache) {
+                agenda.wake(Owner::Consumer(id), now);
             }
             if is_match && entry.seq > consumer.position.looked {
-                consumer.remove_pending(&mut self.cache);
+                consumer.remove_pending(cache);
                 if entry.seq == consumer.next_match && consumer.position.pending > 0 && !consumer.filters.is_empty() {
                     consumer.is_seeking = true;
-                    self.agenda.wake(Owner::Consumer(id), self.now.plus_millis(LOOK_AHEAD_DELAY_MS));
+                    agenda.wake(Owner::Consumer(id), now.plus_millis(LOOK_AHEAD_DELAY_MS));
                 }
             } else if consumer.open().contains_key(&entry.seq) || consumer.has_chosen(entry.seq) {
-                consumer.set(entry.seq, None, &mut self.cache);
-                self.agenda.wake(Owner::Consumer(id), self.now);
+                consumer.set(entry.seq, None, cache);
+                agenda.wake(Owner::Consumer(id), now);
             }
             if !is_match && consumer.open().range(..=consumer.inherited).next().is_none() {
                 settled.push(id);
             }
         }
-        for consumer in settled.iter().filter_map(|id| self.catalog.consumers.get(id)) {
-            self.catalog.routes.disinherit(consumer);
+        for consumer in settled.iter().filter_map(|id| catalog.consumers.get(id)) {
+            catalog.routes.disinherit(consumer);
         }
     }
 
@@ -71,12 +75,12 @@ impl Keeper {
         except: Option<ConsumerId>,
         entry: &Entry,
     ) -> bool {
-        let catalog = &self.catalog;
-        let matching = catalog.routes.matching(stream, &entry.subject, catalog.hasher(), &mut self.cache);
+        let Parts { catalog, cache, .. } = self.parts();
+        let matching = catalog.routes.matching(stream, &entry.subject, catalog.hasher(), cache);
         let heirs = catalog.routes.heirs(stream, entry.seq).map(|id| (id, false));
         let mut others = matching.map(|id| (id, true)).chain(heirs).filter(|(id, _)| Some(*id) != except);
         others.any(|(id, is_match)| {
-            self.cache.visit(2);
+            cache.visit(2);
             let Ok(other) = catalog.consumer(id) else { return false };
             other.open().contains_key(&entry.seq) || (is_match && other.may_deliver(entry.seq))
         })
@@ -84,13 +88,15 @@ impl Keeper {
 
     /// Returns the first matching message that a consumer has chosen or not looked at. No later call repeats any part of this search.
     pub(in crate::keeper) fn next_match(&mut self, id: ConsumerId) -> Result<Progress<Option<Entry>>, StepError> {
-        if let Some(&seq) = self.catalog.consumer(id)?.chosen.sequences.first() {
+        if let Some(&seq) = self.catalog().consumer(id)?.chosen.sequences.first() {
             let entry = self.entry(id.stream, seq)?.ok_or_else(ApiError::damaged)?;
             return Ok(Progress::Done(Some(entry.clone())));
         }
         let spans = self.spans(id.stream)?;
         let last = self.state(id.stream)?.last;
-        let consumer = self.catalog.consumer_mut(id)?;
+        let is_full = self.is_full();
+        let Parts { catalog, cache, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         if consumer.position.pending == 0 {
             consumer.is_seeking = false;
             return Ok(Progress::Done(None));
@@ -98,7 +104,7 @@ impl Keeper {
 
         let from = consumer.next_match.max(consumer.position.looked + 1);
         let mut cursor = from;
-        let result = Walk::new(spans, &consumer.filters, last).find(&mut self.cache, &mut cursor);
+        let result = Walk::new(spans, &consumer.filters, last).find(cache, &mut cursor);
         consumer.is_seeking = matches!(result, Ok(Progress::More) | Err(StepError::Missing(_)));
         if cursor > last {
             // Messages are pending, so a sound index cannot end here.
@@ -106,15 +112,15 @@ impl Keeper {
         }
         consumer.next_match = cursor;
         // A short search is cheaper to repeat after a restart than to store.
-        if cursor / SPAN > from / SPAN && !self.is_full {
-            consumer.store_pending(&mut self.cache);
+        if cursor / SPAN > from / SPAN && !is_full {
+            consumer.store_pending(cache);
         }
         result
     }
 
     /// Finds the next match of a consumer that has passed or lost it. Otherwise `METRICS` might have to search for all consumers at once.
-    pub(in crate::keeper) fn look_ahead(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
-        let consumer = self.catalog.consumer(id)?;
+    pub(super) fn look_ahead(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+        let consumer = self.catalog().consumer(id)?;
         let has_moved = consumer.next_match <= consumer.position.looked;
         if consumer.filters.is_empty() || !(has_moved || consumer.is_seeking) {
             return Ok(Progress::Done(()));
@@ -125,10 +131,12 @@ impl Keeper {
             result => Ok(result?.map(drop)),
         }
     }
+}
 
+impl Catalog {
     /// Returns the value of a row of pending messages, or `None` if its block has no consumer.
     pub(in crate::keeper) fn encode_pending(&self, key: Key) -> Option<Vec<u8>> {
-        let all = self.catalog.consumers.range(block_ids(key)?);
+        let all = self.consumers.range(block_ids(key)?);
         let mut consumers = all.filter(|(_, consumer)| !consumer.is_transient).peekable();
         consumers.peek()?;
         let pending = consumers.map(|(id, consumer)| (id.number, consumer.backlog()));
@@ -138,7 +146,7 @@ impl Keeper {
     /// Takes a stored row of pending messages. Returns `None` if it is damaged.
     pub(in crate::keeper) fn load_pending(&mut self, key: Key, value: &[u8]) -> Option<()> {
         let stored = decode_pending(value)?;
-        for (id, consumer) in self.catalog.consumers.range_mut(block_ids(key)?) {
+        for (id, consumer) in self.consumers.range_mut(block_ids(key)?) {
             let own = stored.iter().find(|(number, _)| *number == id.number);
             consumer.set_backlog(own.map_or_else(Pending::default, |(_, pending)| *pending));
         }

@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use super::consumer::Consumer;
 use super::flow::Flow;
+use super::host::{Consumers, Parts};
 use super::pull::Pull;
 use crate::clock::text_of;
 use crate::config::{PriorityPolicy, is_group_name};
 use crate::keeper::requests::answers::merged;
-use crate::keeper::{ConsumerId, Keeper, Owner};
+use crate::keeper::{ConsumerId, Owner};
 
 /// Header of a delivery with the id that its worker must name in further pulls.
 pub(in crate::keeper) const PIN_HEADER: &str = "Nats-Pin-Id";
@@ -106,23 +107,25 @@ impl Consumer {
     }
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Returns the pin under which a consumer makes its next delivery. A new one holds only after [`Self::pin`].
-    pub(in crate::keeper) fn next_pin(&self, consumer: &Consumer) -> Option<u64> {
+    pub(super) fn next_pin(&self, consumer: &Consumer) -> Option<u64> {
         if consumer.row.config.priority_policy != PriorityPolicy::PinnedClient {
             return None;
         }
-        let new = || self.catalog.hash(format!(" {} {}", self.clock.ns, self.catalog.tenant.delivered)).high.max(1);
+        let new =
+            || self.catalog().hash(format!(" {} {}", self.clock().ns, self.catalog().tenant.delivered)).high.max(1);
         Some(consumer.pin.as_ref().map_or_else(new, |pin| pin.id))
     }
 
     /// Pins the first pull, which has got a message with this id.
-    pub(in crate::keeper) fn pin(&mut self, id: ConsumerId, pin: u64) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
+    pub(super) fn pin(&mut self, id: ConsumerId, pin: u64) -> Result<(), ApiError> {
+        let Parts { catalog, clock, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         if consumer.pin.is_some() {
             return Ok(());
         }
-        consumer.pin = Some(Box::new(Pin { id: pin, since_ns: self.clock.ns, until: consumer.pin_end(self.now) }));
+        consumer.pin = Some(Box::new(Pin { id: pin, since_ns: clock.ns, until: consumer.pin_end(now) }));
         if let Some(pull) = consumer.pulls.queue.front_mut() {
             pull.standing.pin = Some(pin);
         }
@@ -131,8 +134,8 @@ impl Keeper {
     }
 
     /// Ends the pin of a worker that has not pulled in time.
-    pub(in crate::keeper) fn expire_pin(&mut self, id: ConsumerId) -> Result<(), ApiError> {
-        let is_over = self.catalog.consumer(id)?.pin.as_ref().is_some_and(|pin| pin.until <= self.now);
+    pub(super) fn expire_pin(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+        let is_over = self.catalog().consumer(id)?.pin.as_ref().is_some_and(|pin| pin.until <= self.now());
         if is_over { self.unpin(id, "timeout") } else { Ok(()) }
     }
 
@@ -141,16 +144,16 @@ impl Keeper {
         if !is_group_name(group) {
             return Err(ErrorKind::InvalidGroupName.into());
         }
-        if !self.catalog.consumer(id)?.row.config.priority_groups.iter().any(|known| known == group) {
+        if !self.catalog().consumer(id)?.row.config.priority_groups.iter().any(|known| known == group) {
             return Err(ErrorKind::UnknownGroup.into());
         }
         self.unpin(id, "admin")?;
-        self.agenda.wake(Owner::Consumer(id), self.now);
+        self.wake(Owner::Consumer(id), self.now());
         Ok(json!({}))
     }
 
     fn unpin(&mut self, id: ConsumerId, reason: &str) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
+        let consumer = self.catalog_mut().consumer_mut(id)?;
         consumer.pin = None;
         let details = json!({ "group": consumer.row.config.priority_groups.first(), "reason": reason });
         self.advise_about_consumer(id, "UNPINNED", "consumer_group_unpinned", details)

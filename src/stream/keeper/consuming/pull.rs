@@ -10,6 +10,7 @@ use glocal_core::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_MAX, PULL_PRIORITY_WAI
 use glocal_core::time::Time;
 use serde::Deserialize;
 
+use super::host::{Consumers, Parts};
 use super::priority::PullPriority;
 use super::push::Signals;
 use crate::clock::earliest;
@@ -18,7 +19,7 @@ use crate::keeper::bounds::budget::{Amount, Budget, Work};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::requests::api::check_api_level;
-use crate::keeper::{Address, Answer, ConsumerId, Keeper, Operation, Output, Owner, Rights, StepError};
+use crate::keeper::{Address, Answer, ConsumerId, Operation, Output, Owner, Rights, StepError};
 use crate::rows::PositionRow;
 
 /// Body of a pull request. Times are in nanoseconds.
@@ -86,7 +87,7 @@ impl Heartbeat {
     }
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Handles a request `CONSUMER.MSG.NEXT`.
     pub(in crate::keeper) fn pull_by_name(
         &mut self,
@@ -100,44 +101,39 @@ impl Keeper {
             Ok(_) => Answer::status(to, StatusLine::ApiLevel.line()),
             Err(_) => Answer::no_responders(to, &operation.subject),
         };
-        self.output.answers.push(refusal);
+        self.send(refusal);
         Ok(())
     }
 
     /// Adds a pull to those that wait at a consumer.
-    pub(in crate::keeper) fn pull(
-        &mut self,
-        id: ConsumerId,
-        operation: &Operation,
-        body: &[u8],
-    ) -> Result<(), StepError> {
+    pub(super) fn pull(&mut self, id: ConsumerId, operation: &Operation, body: &[u8]) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
         if self.push_config(id).is_some() {
-            self.output.answers.push(Answer::status(to, StatusLine::PushBased.line()));
+            self.send(Answer::status(to, StatusLine::PushBased.line()));
             return Ok(());
         }
-        if self.catalog.is_of_copy(id) {
-            self.output.answers.push(Answer::status(to, "409 Consumer belongs to a source or mirror"));
+        if self.catalog().is_of_copy(id) {
+            self.send(Answer::status(to, "409 Consumer belongs to a source or mirror"));
             return Ok(());
         }
         if self.check_reader(id, operation).is_err() {
-            self.output.answers.push(Answer::status(to, StatusLine::PermissionDenied.line()));
+            self.send(Answer::status(to, StatusLine::PermissionDenied.line()));
             return Ok(());
         }
-        let is_crowded = self.catalog.pulls >= TENANT_PULLS_MAX || !self.has_memory();
-        let consumer = self.catalog.consumer_mut(id)?;
-        let now = self.now;
+        let is_crowded = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
+        let Parts { catalog, agenda, output, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         let request = match Request::read(body, &consumer.row.config) {
             Ok(request) => request,
             Err(status) => {
-                self.output.answers.push(Answer::status(to, &status));
+                output.answers.push(Answer::status(to, &status));
                 return Ok(());
             }
         };
 
         let standing = request.standing();
         if !consumer.renew_pin(standing, now) {
-            self.output.answers.push(Answer::status(to, StatusLine::WrongPin.line()));
+            output.answers.push(Answer::status(to, StatusLine::WrongPin.line()));
             return Ok(());
         }
 
@@ -149,7 +145,7 @@ impl Keeper {
         if pulls.queue.len() as u64 >= max {
             // A client with heartbeats notices their absence. After a status, it would pull again at once.
             if heartbeat.is_none() {
-                self.output.answers.push(Answer::status(to, StatusLine::MaxWaiting.line()));
+                output.answers.push(Answer::status(to, StatusLine::MaxWaiting.line()));
             }
             return Ok(());
         }
@@ -173,8 +169,8 @@ impl Keeper {
         // A pull of a higher priority may be right behind this one, and would find nothing.
         let is_prioritized = consumer.row.config.priority_policy == PriorityPolicy::Prioritized;
         let yields = is_prioritized && standing.priority > 0 && (1..=wanted).contains(&consumer.pending());
-        self.catalog.recount(id);
-        self.agenda.wake(Owner::Consumer(id), now.plus_millis(if yields { PULL_PRIORITY_WAIT_MS } else { 0 }));
+        catalog.recount(id);
+        agenda.wake(Owner::Consumer(id), now.plus_millis(if yields { PULL_PRIORITY_WAIT_MS } else { 0 }));
         Ok(())
     }
 
@@ -185,10 +181,11 @@ impl Keeper {
 
     /// Checks that an agent may read all messages of a consumer.
     pub(in crate::keeper) fn check_rights(&mut self, id: ConsumerId, rights: &dyn Rights) -> Result<(), ApiError> {
-        let stream = self.catalog.stream(id.stream)?;
-        let consumer = self.catalog.consumer(id)?;
+        let Parts { catalog, cache, .. } = self.parts();
+        let stream = catalog.stream(id.stream)?;
+        let consumer = catalog.consumer(id)?;
         let filters = if consumer.filters.is_empty() { stream.read_filters() } else { &consumer.filters };
-        self.cache.visit(4 * filters.len());
+        cache.visit(4 * filters.len());
         check_filters_in(stream, rights, filters)
     }
 }

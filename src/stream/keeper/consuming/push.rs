@@ -14,9 +14,11 @@ use glocal_core::time::Time;
 
 use super::consumer::Consumer;
 use super::flow::Flow;
+use super::host::{Consumers, Parts};
+use super::listeners::Listeners;
 use crate::config::ConsumerConfig;
 use crate::keeper::bounds::budget::{Amount, Work};
-use crate::keeper::{Answer, ConsumerId, Keeper, Operation, Owner};
+use crate::keeper::{Answer, ConsumerId, Operation, Owner};
 use crate::rows::{Open, Phase, PositionRow};
 
 /// Heartbeats and flow control of a consumer, while it has listeners.
@@ -64,18 +66,34 @@ impl Consumer {
         signals.unanswered_bytes > signals.unanswered_bytes_max()
             || (self.copies() && !self.pulls.queue.iter().all(|pull| flow.admits(pull)))
     }
+
+    /// Checks that the consumer may change its deliver subject to that of `new`.
+    pub(in crate::keeper) fn check_redirection(
+        &self,
+        new: &ConsumerConfig,
+        listeners: &Listeners,
+    ) -> Result<(), ApiError> {
+        if self.row.config.deliver_subject == new.deliver_subject {
+            return Ok(());
+        }
+        if !self.pulls.queue.is_empty() {
+            return Err(ApiError::consumer_name_in_use());
+        }
+        listeners.check_deliver_subject(new)
+    }
 }
 
-impl Keeper {
+impl Consumers<'_> {
     /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the output, and
     /// its listener the last one in the queue.
-    pub(in crate::keeper) fn after_push(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
+    pub(super) fn after_push(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
+        let now = self.now();
+        let consumer = self.catalog_mut().consumer_mut(id)?;
         let config = &consumer.row.config;
         if !config.is_push() {
             return Ok(());
         }
-        consumer.pulls.signals.note_activity(config, self.now);
+        consumer.pulls.signals.note_activity(config, now);
         if config.flow_control {
             consumer.pulls.signals.unanswered_bytes += bytes;
         }
@@ -87,61 +105,62 @@ impl Keeper {
 
     /// Gives the last answer to all listeners but the last one, which has it already.
     fn copy_delivery(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
-        let Some(delivery) = self.output.answers.last().cloned() else { return Ok(()) };
-        for _ in 1..self.catalog.consumer(id)?.pulls.queue.len() {
-            let Some(pull) = self.catalog.consumer_mut(id)?.pulls.queue.pop_front() else { break };
+        let Some(delivery) = self.output().answers.last().cloned() else { return Ok(()) };
+        for _ in 1..self.catalog().consumer(id)?.pulls.queue.len() {
+            let Some(pull) = self.catalog_mut().consumer_mut(id)?.pulls.queue.pop_front() else { break };
             let Some(copy) = self.release_to_listener(&delivery, &pull, bytes) else {
                 self.note_unbound(id, &pull, true);
                 continue;
             };
-            self.output.answers.push(copy);
-            self.catalog.consumer_mut(id)?.pulls.queue.push_back(pull);
+            self.send(copy);
+            self.catalog_mut().consumer_mut(id)?.pulls.queue.push_back(pull);
         }
         Ok(())
     }
 
     /// Sends a request of flow control when half of the allowed size is unanswered, so that a fast client never waits.
     fn request_answer(&mut self, id: ConsumerId) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer(id)?;
+        let consumer = self.catalog().consumer(id)?;
         let signals = &consumer.pulls.signals;
         if signals.request.is_some() || signals.unanswered_bytes <= signals.unanswered_bytes_max() / 2 {
             return Ok(());
         }
-        let stream = &self.catalog.stream(id.stream)?.row.config.name;
-        let reply = self.sites.own_form(format!(
+        let stream = &self.catalog().stream(id.stream)?.row.config.name;
+        let reply = self.sites().own_form(format!(
             "{FLOW_PREFIX}{stream}.{}.{}-{}",
             consumer.row.config.name, consumer.position.delivery, signals.answers
         ));
         let request = Request { reply: reply.clone(), bytes: signals.unanswered_bytes };
         self.tell_listeners(id, "100 FlowControl Request", &reply)?;
-        self.catalog.consumer_mut(id)?.pulls.signals.request = Some(request);
+        self.catalog_mut().consumer_mut(id)?.pulls.signals.request = Some(request);
         Ok(())
     }
 
     /// Handles a client's answer to flow control: `$JS.FC.<stream>.<consumer>.<token>`.
-    pub(in crate::keeper) fn take_answer(&mut self, operation: &Operation) -> Result<(), ApiError> {
+    pub(super) fn take_answer(&mut self, operation: &Operation) -> Result<(), ApiError> {
         let mut names = operation.subject.split('.').skip(2);
-        let id = self.catalog.consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
+        let id = self.catalog().consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
         // The token can be guessed.
         self.check_reader(id, operation)?;
-        let signals = &mut self.catalog.consumer_mut(id)?.pulls.signals;
+        let signals = &mut self.catalog_mut().consumer_mut(id)?.pulls.signals;
         let Some(request) = signals.request.take_if(|request| home_form(&request.reply) == *operation.subject) else {
             return Ok(());
         };
         signals.unanswered_bytes -= request.bytes;
         signals.answers = signals.answers.saturating_add(1);
-        self.agenda.wake(Owner::Consumer(id), self.now);
+        self.wake(Owner::Consumer(id), self.now());
         self.request_answer(id)
     }
 
     /// Sends a heartbeat if it is due.
-    pub(in crate::keeper) fn beat(&mut self, id: ConsumerId) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
+    pub(super) fn beat(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+        let Parts { catalog, budget, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
         let signals = &mut consumer.pulls.signals;
-        if signals.heartbeat_at.is_none_or(|time| time > self.now) {
+        if signals.heartbeat_at.is_none_or(|time| time > now) {
             return Ok(());
         }
-        signals.note_activity(&consumer.row.config, self.now);
+        signals.note_activity(&consumer.row.config, now);
         let PositionRow { delivery, delivered, .. } = consumer.position;
         let mut status =
             format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
@@ -152,7 +171,7 @@ impl Keeper {
         }
         let messages = consumer.pulls.queue.len() as u64;
         let amount = Amount { messages, bytes: messages * status.len() as u64 };
-        let paid_at = self.budget.charge(Work::Heartbeat, None, amount, self.now);
+        let paid_at = budget.charge(Work::Heartbeat, None, amount, now);
         signals.heartbeat_at = signals.heartbeat_at.map(|time| time.max(paid_at));
         self.tell_listeners(id, &status, "")
     }
@@ -161,25 +180,14 @@ impl Keeper {
     /// pull, it waits for the commit of these messages: a client that has not got the delivery that a heartbeat names takes it for
     /// lost.
     fn tell_listeners(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
-        for pull in &self.catalog.consumer(id)?.pulls.queue {
-            if !self.flow.is_congested(pull.to.origin) || !reply.is_empty() {
-                self.cache.cost += (status.len() + reply.len()) as u64;
-                self.output.answers.push(Answer { reply: reply.to_owned(), ..Answer::status(pull.to.clone(), status) });
+        let Parts { catalog, cache, flow, output, .. } = self.parts();
+        for pull in &catalog.consumer(id)?.pulls.queue {
+            if !flow.is_congested(pull.to.origin) || !reply.is_empty() {
+                cache.cost += (status.len() + reply.len()) as u64;
+                output.answers.push(Answer { reply: reply.to_owned(), ..Answer::status(pull.to.clone(), status) });
             }
         }
         Ok(())
-    }
-
-    /// Checks that a consumer may change its deliver subject to that of `new`.
-    pub(in crate::keeper) fn check_redirection(&self, id: ConsumerId, new: &ConsumerConfig) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer(id)?;
-        if consumer.row.config.deliver_subject == new.deliver_subject {
-            return Ok(());
-        }
-        if !consumer.pulls.queue.is_empty() {
-            return Err(ApiError::consumer_name_in_use());
-        }
-        self.check_deliver_subject(new)
     }
 
     /// Prepares a push consumer for an update. Returns true if [`Self::open_push`] must follow it.
@@ -199,15 +207,16 @@ impl Keeper {
     /// Ends the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery continues, because its
     /// end would give the message up.
     fn end_leases(&mut self, id: ConsumerId) -> Result<(), ApiError> {
-        let consumer = self.catalog.consumer_mut(id)?;
-        self.cache.visit(4 * consumer.open().len());
+        let Parts { catalog, cache, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
+        cache.visit(4 * consumer.open().len());
         let config = &consumer.row.config;
         let ends = |open: &Open| matches!(open.phase, Phase::Leased(_)) && !config.is_last(open.deliveries);
         let leased: Vec<_> =
             consumer.open().iter().filter(|(_, open)| ends(open)).map(|(seq, open)| (*seq, *open)).collect();
         for (seq, open) in leased {
             // Rows do not have the ends of leases, so this change needs no commit.
-            consumer.replace(seq, Some(Open { phase: Phase::Leased(self.now), ..open }));
+            consumer.replace(seq, Some(Open { phase: Phase::Leased(now), ..open }));
         }
         Ok(())
     }

@@ -184,7 +184,7 @@ impl Copies<'_> {
     }
 
     pub(super) fn open_push(&mut self, id: ConsumerId) {
-        self.keeper.open_push(id);
+        self.keeper.consumers().open_push(id);
     }
 
     pub(super) fn is_congested(&self, origin: BrokerIndex) -> bool {

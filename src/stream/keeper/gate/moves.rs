@@ -38,7 +38,7 @@ impl Keeper {
         if row.letters_by == agent {
             return Ok(());
         }
-        if former.filter(may_write).is_some_and(|former| self.check_rights(id, &*former).is_ok()) {
+        if former.filter(may_write).is_some_and(|former| self.consumers().check_rights(id, &*former).is_ok()) {
             return Ok(());
         }
         let consumer = self.catalog.consumer_mut(id)?;

@@ -218,8 +218,8 @@ impl Keeper {
                 return Err(ApiError::no_acknowledgement());
             }
             check_write(&*operation.rights, subject)?;
-            if let Some(delivery) = self.delivery(subject) {
-                self.check_reader(delivery.consumer, operation)?;
+            if let Some(delivery) = self.catalog.delivery(subject, &self.sites) {
+                self.consumers().check_reader(delivery.consumer, operation)?;
             }
         }
         Ok(Acknowledgements(subjects))

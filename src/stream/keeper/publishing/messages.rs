@@ -73,7 +73,7 @@ impl Keeper {
 
         self.cache.put(stream.key(Kind::Message, seq, 0), Some(message.encode()));
         self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
-        self.announce(stream, seq, &message.subject);
+        self.consumers().announce(stream, seq, &message.subject);
 
         let stored = self.catalog.stream_mut(stream)?;
         let retention = stored.row.config.retention;
@@ -160,7 +160,7 @@ impl Keeper {
             count.note_removed(stream, &entry);
         }
         self.unchoose(stream, Some(&entry));
-        self.withdraw(stream, &entry, is_schedule);
+        self.consumers().withdraw(stream, &entry, is_schedule);
         Ok(true)
     }
 

@@ -72,7 +72,7 @@ impl Keeper {
     }
 
     fn add_result(&self, results: &mut Results, subject: String) -> Result<(), StepError> {
-        let delivery = self.delivery(&subject);
+        let delivery = self.catalog.delivery(&subject, &self.sites);
         if let Some(delivery) = delivery {
             // With the policy `all`, an acknowledgement can take any number of steps.
             if self.catalog.consumer(delivery.consumer)?.row.config.ack_policy != AckPolicy::Explicit {
@@ -172,7 +172,7 @@ impl Keeper {
     pub(in crate::keeper) fn finish_jobs(&mut self, results: &Results) -> Result<(), StepError> {
         for (&(id, seq), &number) in &results.jobs {
             self.catalog.consumer_mut(id)?.used_at = self.now;
-            self.count_done(id, seq, number)?;
+            self.consumers().count_done(id, seq, number)?;
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ impl Keeper {
         }
         // Pulls and direct reads are answered with messages and statuses, not with JSON.
         if let Some((stream, name)) = request.strip_prefix("CONSUMER.MSG.NEXT.").and_then(|rest| rest.split_once('.')) {
-            self.pull_by_name(stream, name, operation)?;
+            self.consumers().pull_by_name(stream, name, operation)?;
             return Ok(Progress::Done(()));
         }
         match &*operation.subject {
@@ -85,7 +85,7 @@ impl Keeper {
         // A watcher of nats-py takes a bucket for empty if it reads "nothing pending" before the first message.
         let is_delivery = match *tokens {
             ["CONSUMER", "INFO", stream, name] => {
-                self.catalog.consumer_id(stream, name).is_ok_and(|id| self.is_listening(id, &to))
+                self.catalog.consumer_id(stream, name).is_ok_and(|id| self.consumers().is_listening(id, &to))
             }
             _ => false,
         };
@@ -119,7 +119,7 @@ impl Keeper {
             }
             ["STREAM", "DELETE", name] => self.delete_stream(name, operation),
             ["STREAM", "PURGE", name] => self.purge(name, operation),
-            ["STREAM", "REDRIVE", name] => self.redrive_letters(name, operation),
+            ["STREAM", "REDRIVE", name] => self.consumers().redrive_letters(name, operation),
             ["STREAM", "SCHEDULES", name] => self.list_schedules(name, operation),
             ["STREAM", "MSG", "GET", name] => self.get_message(name, operation),
             ["STREAM", "MSG", "DELETE", name] => self.delete_message(name, operation).map(Progress::Done),

@@ -86,13 +86,13 @@ impl Keeper {
             // The search for the first unacknowledged message passes the dead ones.
             self.cache.visit(self.catalog.consumer(id)?.phases.dead.len() / 8);
             if options.glocal_place_from.is_some() {
-                self.check_reader(id, operation)?;
+                self.consumers().check_reader(id, operation)?;
             }
             let place = options.glocal_place_from.map(|seq| self.place_of(id, seq)).transpose()?;
             return Ok(Progress::Done(merged(self.consumer_info(id)?, json!({ "glocal_place": place }))));
         }
 
-        self.check_reader(id, operation)?;
+        self.consumers().check_reader(id, operation)?;
         if action != "DELETE" && action != "DEAD" {
             self.catalog.check_not_of_copy(id)?;
         }
@@ -108,9 +108,9 @@ impl Keeper {
                 }
                 done!(self.seek(id, options.seq)?)
             }
-            "UNPIN" => self.unpin_on_request(id, &options.group)?,
-            "DEAD" => self.list_dead(id, options.offset)?,
-            "REDRIVE" => done!(self.redrive_dead(id)?),
+            "UNPIN" => self.consumers().unpin_on_request(id, &options.group)?,
+            "DEAD" => self.consumers().list_dead(id, options.offset)?,
+            "REDRIVE" => done!(self.consumers().redrive_dead(id)?),
             _ => return Err(ApiError::bad_request().into()),
         };
         Ok(Progress::Done(answer))
@@ -195,7 +195,7 @@ impl Keeper {
         match old {
             Some(_) if is_changed && request.action == "create" => return Err(ApiError::consumer_exists()),
             // The sender may read the new filters. It must not take the consumer away from readers of others.
-            Some(id) if is_changed => self.check_reader(id, operation)?,
+            Some(id) if is_changed => self.consumers().check_reader(id, operation)?,
             None if request.action == "update" => return Err(ApiError::consumer_missing()),
             Some(_) | None => {}
         }
@@ -331,7 +331,7 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         done!(self.check_drafted_siblings(draft, stream, Some(&config.name), true, filters)?);
         self.check_config(config, 0)?;
-        Ok(Progress::Done(self.check_deliver_subject(config)?))
+        Ok(Progress::Done(self.listeners.check_deliver_subject(config)?))
     }
 
     /// Adds a consumer. It begins at the sequence `start`, or else where its deliver policy says.
@@ -380,7 +380,7 @@ impl Keeper {
         // Otherwise each new consumer would get one message, however large the debt is.
         consumer.repeats_at = self.budget.paid_at(Work::Repeat, None, Amount::message(1), self.now);
         self.put_consumer(consumer);
-        self.open_push(id);
+        self.consumers().open_push(id);
         self.advise_consumer(id, Action::Created)?;
         Ok(Progress::Done(id))
     }
@@ -398,7 +398,7 @@ impl Keeper {
             return Err(ApiError::fixed_setting(reason).into());
         }
         self.check_config(config, config_bytes(&old.row.config))?;
-        self.check_redirection(id, config)?;
+        old.check_redirection(config, &self.listeners)?;
         if *old.filters == *filters {
             return Ok(Progress::Done(Vec::new()));
         }
@@ -430,7 +430,7 @@ impl Keeper {
             self.check_interest(id)?;
         }
 
-        let is_redirected = self.redirect(id, &config)?;
+        let is_redirected = self.consumers().redirect(id, &config)?;
         // The catalog counts the memory of a configuration when its consumer is removed and inserted.
         let mut consumer = self.catalog.remove_consumer(id)?;
         consumer.pin.take_if(|_| config.priority_policy != PriorityPolicy::PinnedClient);
@@ -447,7 +447,7 @@ impl Keeper {
         }
         self.put_consumer(consumer);
         if is_redirected {
-            self.open_push(id);
+            self.consumers().open_push(id);
         }
         Ok(Progress::Done(()))
     }
@@ -506,7 +506,7 @@ impl Keeper {
     /// Deletes a consumer, and ends its pulls.
     pub(in crate::keeper) fn delete_consumer(&mut self, id: ConsumerId) -> Result<(), StepError> {
         self.check_interest(id)?;
-        self.close_push(id);
+        self.consumers().close_push(id);
         self.advise_consumer(id, Action::Deleted)?;
         let mut consumer = self.catalog.remove_consumer(id)?;
         self.cache.visit(8 * consumer.pulls.queue.len());

@@ -248,7 +248,7 @@ impl Keeper {
             self.state_mut(id)?.unchecked = 0;
         }
         for consumer in self.catalog.consumers_of(id).map(|consumer| consumer.id).collect::<Vec<_>>() {
-            self.open_push(consumer);
+            self.consumers().open_push(consumer);
         }
         self.held_payload = Bytes::new();
         self.advise_stream(id, Action::Created)?;

@@ -175,7 +175,7 @@ impl Keeper {
         seq: u64,
         open: Open,
     ) -> Result<(), StepError> {
-        self.set_open(id, seq, Some(Open { phase: Phase::Dead, ..open }))?;
+        self.consumers().set_open(id, seq, Some(Open { phase: Phase::Dead, ..open }))?;
         self.catalog.tenant.dead += 1;
         Ok(self.advise(Event::Damaged, id, seq, open)?)
     }

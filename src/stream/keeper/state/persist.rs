@@ -195,7 +195,7 @@ impl Keeper {
                 }
             }
             Kind::Ids => self.ids.load(*key, value)?,
-            Kind::Pending => self.load_pending(*key, value)?,
+            Kind::Pending => self.catalog.load_pending(*key, value)?,
             Kind::Source if self.catalog.streams.contains_key(&stream) => {
                 let source = Source::new(SourceRow::decode(value)?, self.now);
                 self.sources.all.insert(SourceId::of(*key)?, Box::new(source));
@@ -231,7 +231,7 @@ impl Keeper {
             }
         }
         for id in self.catalog.consumers.keys().copied().collect::<Vec<_>>() {
-            self.open_push(id);
+            self.consumers().open_push(id);
         }
         for stream in self.catalog.copying_streams() {
             // The sites may have changed. After a failure, timed work tries again.
@@ -308,7 +308,7 @@ impl Keeper {
                 encode_open(consumer()?.open().range(key.b * OPEN_BLOCK..(key.b + 1) * OPEN_BLOCK), &self.clock)
             }
             Kind::Ids => self.ids.encode(key)?,
-            Kind::Pending => self.encode_pending(key)?,
+            Kind::Pending => self.catalog.encode_pending(key)?,
             Kind::Source => self.sources.all.get(&SourceId::of(key)?)?.row.encode(),
             Kind::Session => return self.session_row(key),
             _ => return self.cache.encoded(key),

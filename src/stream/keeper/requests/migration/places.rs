@@ -104,7 +104,11 @@ impl Keeper {
             Some(ns) if ns > self.clock.ns => Phase::Delayed(self.clock.time_at(ns)),
             _ => Phase::Due,
         };
-        self.set_open(id, entry.seq, Some(Open { deliveries: unfinished.deliveries, phase, ..undelivered }))?;
+        self.consumers().set_open(
+            id,
+            entry.seq,
+            Some(Open { deliveries: unfinished.deliveries, phase, ..undelivered }),
+        )?;
         self.catalog.recount(id);
         Ok(())
     }

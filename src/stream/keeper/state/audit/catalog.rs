@@ -28,7 +28,7 @@ impl Keeper {
         compare_rows(Kind::Source, sources, rows, SourceRow::decode, findings);
 
         for (key, _) in rows_of_kind(rows, Kind::Pending) {
-            findings.require(format_args!("the row {key} has a consumer"), self.encode_pending(key).is_some());
+            findings.require(format_args!("the row {key} has a consumer"), self.catalog.encode_pending(key).is_some());
         }
         self.audit_ids(rows, findings);
     }
