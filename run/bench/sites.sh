@@ -26,11 +26,14 @@ Needs root, 5 GiB in TMPDIR, and about 7 minutes.
                     resume    the time from the bridge to the first copied message, after a cut
                     backlog   the share of the link that a catch-up fills, another tenant's p99 meanwhile, and the memory of both
                               ends; first for a tenth of the messages, to see if memory grows with them
+                  or only, because nats-server then syncs each message:
+                    writes    the commits and bytes that a site writes for lone readings; 10 minutes for each interval
+  --interval N    writes: seconds between two readings; may be repeated; 1 and 10
   --broker NAME   only this one
   --messages N    messages of 1 KiB in the backlog; 1000000
   --cut SECONDS   length of the cut; 30
   --sources N     idle sources, each of a stream of its own; 100
-  --seconds N     length of each measurement of an idle home or link; 10
+  --seconds N     length of each measurement of an idle home or link; 10. For writes, 610, so that it includes a checkpoint
 
 examples:
   run/bench/sites.sh
@@ -43,15 +46,20 @@ END
 PARTS=() BROKERS=() OPTIONS=()
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
-        --part:idle | --part:resume | --part:backlog) PARTS+=("$2") && shift ;;
+        --part:idle | --part:resume | --part:backlog | --part:writes) PARTS+=("$2") && shift ;;
         --broker:glocal | --broker:nats) BROKERS+=("$2") && shift ;;
-        --messages:[1-9]* | --cut:[1-9]* | --sources:[1-9]* | --seconds:[1-9]*) OPTIONS+=("$1" "$2") && shift ;;
+        --messages:[1-9]* | --cut:[1-9]* | --sources:[1-9]* | --seconds:[1-9]* | --interval:[1-9]*) OPTIONS+=("$1" "$2") && shift ;;
         -h:* | --help:*) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac
     shift
 done
 [ ${#PARTS[@]} -gt 0 ] || PARTS=(idle resume backlog)
+NATS_SYNC=''
+if [[ ${PARTS[*]} == *writes* ]]; then
+    [ "${PARTS[*]}" = writes ] || die "the part 'writes' runs only alone"
+    NATS_SYNC=', sync_interval: always' OPTIONS=(--seconds 610 "${OPTIONS[@]}")
+fi
 [ ${#BROKERS[@]} -gt 0 ] || BROKERS=(glocal nats)
 need_netns
 if $NEEDS_BUILD; then (cd "$REPO" && cargo build --release --quiet --locked --bin glocal); fi
@@ -59,7 +67,8 @@ need_binary
 "$REPO/tests/clients/install.sh" python >/dev/null
 
 VIA=netns
-MESH_DIR=$(mktemp -d "${TMPDIR:-/tmp}/glocal-sites.XXXXXX")
+# /tmp is often in memory, where nothing counts as written.
+MESH_DIR=$(mktemp -d "${TMPDIR:-/var/tmp}/glocal-sites.XXXXXX")
 WORK=$MESH_DIR NODE=$MESH_DIR/nodes/left-hub
 CHILDREN=()
 finish() {
@@ -113,7 +122,7 @@ nats_config() {
     cat <<END
 http: "$BROKER_HOST:8222"
 ping_interval: "2s"
-jetstream { domain: $1, store_dir: "$WORK/nats-$1" }
+jetstream { domain: $1, store_dir: "$WORK/nats-$1"$NATS_SYNC }
 accounts {
     acme { jetstream: enabled, users: [{ user: acme, password: acme }] }
     other { users: [{ user: other, password: other }] }

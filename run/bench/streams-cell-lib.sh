@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The parts 'cell', 'neighbours' and 'takeover' of run/bench/streams.sh: streams on PostgreSQL. Sourced, never run.
+# The parts 'cell', 'ladder', 'neighbours' and 'takeover' of run/bench/streams.sh: streams on PostgreSQL. Sourced, never run.
 # shellcheck disable=SC2034,SC2153,SC2317 # variables and parts are shared with the script that sources this
 
 # shellcheck source=run/lib/postgres.sh
@@ -90,6 +90,24 @@ part_cell() {
     judge http_snapshot.strict_p99_ms "$(result cell-http.http_snapshot finished_p99_ms)" most 25
 }
 
+# The load of the trial that Queen MQ publishes for its cell of two cores.
+part_ladder() {
+    local BROKER_IN=(exec) HAS_DEFAULTS=true rate
+    local ours=(--tenants 4 --publishers 32 --workers 2 --batch 50) plain=(--workers 8 --batch 50)
+    new_cell 4
+    install_peers postgres
+    [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}"
+    serve_postgres postgres
+    sync -f "$WORK"
+    heading
+    for rate in 500 1000 1600 2400; do queue cell-http "ladder_$rate" "${ours[@]}" --rate "$((rate / 4))"; done
+    queue postgres ladder_2400 "${plain[@]}" --rate 2400
+    queue cell-http ladder_maximum "${ours[@]}"
+    queue postgres ladder_maximum "${plain[@]}"
+    judge ladder.p99_ms "$(result cell-http.ladder_2400 finished_p99_ms)" most 25
+    judge ladder.per_s "$(result cell-http.ladder_maximum per_s 0)" least 6000
+}
+
 part_neighbours() {
     local BROKER_IN=(exec) round
     new_cell 12
@@ -103,7 +121,7 @@ put_late() { client "$1/late@region-a" "${CELL_NODES[1]}" stream put idle0-0.lat
 
 # The last tenant is the last one that the new home would open by itself.
 part_takeover() {
-    local BROKER_IN=(exec) last began
+    local BROKER_IN=(exec) last began took_ms
     last=$(printf 'tenant%06d' "$((TENANTS - 1))")
     new_cell "$TENANTS"
     load cell tenants create-streams --tenants "$TENANTS"
@@ -115,5 +133,7 @@ part_takeover() {
     kill -KILL "${PID[cell]}"
     # A publish that is on its way to the dead broker gets no answer. With the default timeout, that wait would be the result.
     poll_for 120 put_late "$last" --id after --timeout 500ms || die 'no publish has succeeded after the takeover'
-    judge takeover.ms "$(($(now_ms) - began))" most 5000
+    took_ms=$(($(now_ms) - began))
+    say "takeover: the last of $TENANTS tenants stores again after $took_ms ms"
+    judge takeover.ms "$took_ms" most 5000
 }

@@ -9,7 +9,7 @@ RATE_ROUNDS=3
 RATE_LOADS=(
     'publish_py     0.9 0.3     100    1 python publish'
     'work_py        0.4 0.4       -    - python work'
-    'publish        0.9 0.3     100    1 raw'
+    'publish        1.4 0.3     100    1 raw'
     'work           0.4 0.4       -    - raw --work --consumers 1 --count 60000'
     'work_acks        -   -       -    - raw --work --consumers 1 --count 60000 --sync acks'
     'work_none        - 0.45      -    - raw --work --consumers 1 --count 60000 --sync none'
@@ -19,6 +19,9 @@ RATE_LOADS=(
     '1MiB           0.9 0.5 1048576    1 raw --window 8 --size 1048576 --count 2000'
     '1000_consumers   - 0.7       -    - raw --window 4000 --consumers 1000'
 )
+
+# Number of commits for each message of the loads that have a limit: one round trip over TLS and one bare sync for each commit.
+declare -gA RATE_COMMITS=([publish]=1 [work]=2)
 
 # rate_raw SERVER RUN OPTION…
 rate_raw() { load "$1" "$2" rates --broker "broker=${PID[$1]}" --seconds "$LENGTH_S" "${@:3}"; }
@@ -44,6 +47,10 @@ rate_of() {
             sync -f "$WORK"
         done
         [ "$4" = - ] || disk "disk.$name" --size "$4" --batch "$5"
+        if [ -n "${RATE_COMMITS[$name]:-}" ]; then
+            rate_raw glocal "pings.$name" --pings
+            disk "syncs.$name"
+        fi
     done
 
     [ "$4" = - ] || bare=$(result "disk.$name" per_s 0)
@@ -53,6 +60,18 @@ rate_of() {
         [ "${goals[$server]}" = - ] || judge "rates.$name.times_$server" "${ratios[-1]}" least "${goals[$server]}"
     done
     rate_row "$name" "${rates[glocal]}" "${rates[nats-always]}" "${rates[nats-default]}" "$bare" "${ratios[@]}"
+    [ -z "${RATE_COMMITS[$name]:-}" ] || report_limit "$name"
+}
+
+# report_limit LOAD
+report_limit() {
+    local trip_us sync_us limit share
+    trip_us=$(calculate "1000000 / $(result "pings.$1" per_s)" 0)
+    sync_us=$(calculate "1000000 / $(result "syncs.$1" per_s)" 0)
+    limit=$(calculate "1000000 / ($trip_us + $sync_us) / ${RATE_COMMITS[$1]}" 0)
+    share=$(calculate "$(result "glocal.$1" per_s) / $limit")
+    say "limit of $1: a round trip takes $trip_us µs and a sync $sync_us µs, which allows $limit messages/s; Glocal reaches $share of that"
+    judge "rates.$1.of_limit" "$share" least 0.9
 }
 
 part_rates() {

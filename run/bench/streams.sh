@@ -26,6 +26,7 @@ Parts; without --part, all of them:
   idle       CPU of two brokers with idle tenants and subjects, the steady rate beside them, and their recovery from faults
   memory     memory of an idle stream
   cell       the work queue on a cell, over HTTP and NATS, beside a plain PostgreSQL queue and with an open snapshot
+  ladder     four tenants on a cell push single messages over HTTP and pop batches of 50, at rising rates, beside a plain PostgreSQL queue
   neighbours the same as 'fairness', on a cell
   takeover   time until a publish succeeds after the active broker of a cell with idle tenants is killed
 
@@ -45,7 +46,7 @@ Parts; without --part, all of them:
 
 MESH_BIN and RAW_LOAD_BIN name other binaries than those that this script builds in target/release. The stores are in TMPDIR,
 by default /var/tmp; KEEP=1 keeps them and the logs. Servers and load share all processors in the parts 'rates' and 'speed'. In
-the others, the server has the first processor and the load the second.
+the others without a cell, the server has the first processor and the load the second.
 END
 }
 
@@ -53,7 +54,7 @@ PARTS=() SERVERS=() LOADS=() BASELINE='' APART=false BALLAST='' LENGTH_S=4 RATE=
 while [ $# -gt 0 ]; do
     case $1=${2:-} in
         --part=rates | --part=speed | --part=fairness | --part=long | --part=searches | --part=idle | --part=memory) PARTS+=("$2") ;;
-        --part=cell | --part=neighbours | --part=takeover) PARTS+=("$2") ;;
+        --part=cell | --part=ladder | --part=neighbours | --part=takeover) PARTS+=("$2") ;;
         --server=glocal | --server=nats-default | --server=nats-2.15 | --server=postgres) SERVERS+=("$2") ;;
         --load=?*) LOADS+=("$2") ;;
         --baseline=?*) BASELINE=$2 ;;
@@ -71,7 +72,7 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
-[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory cell neighbours takeover)
+[ ${#PARTS[@]} -gt 0 ] || PARTS=(rates speed fairness long searches idle memory cell ladder neighbours takeover)
 [ ${#SERVERS[@]} -gt 0 ] || SERVERS=(glocal nats-default nats-2.15 postgres)
 
 RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}

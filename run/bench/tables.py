@@ -97,13 +97,45 @@ def rates(output: str) -> list[Row]:
     return rows
 
 
+def limits(output: str) -> list[Row]:
+    loads = {"publish": "publish", "work": "fetch and acknowledgement"}
+    return [[name, *figures(output, f"limit of {load}:", 4)] for load, name in loads.items()]
+
+
+def queue_row(output: str, key: str) -> Row:
+    rate, stored, delivered, p50, p99, cores, load_cores, commits = figures(output, key, 8)
+    return [rate, stored, delivered, f"{p50}/{p99}", f"{cores}/{load_cores}", commits]
+
+
 def speed(output: str) -> list[Row]:
     servers = {"glocal": "Glocal", "nats-default": "nats-server", "nats-2.15": "nats-server, syncing", "postgres": "PostgreSQL"}
+    return [[load, name, *queue_row(output, f"{load} {server}")] for load in ("steady", "maximum") for server, name in servers.items()]
+
+
+def ladder(output: str) -> list[Row]:
+    ours = [["cell", *queue_row(output, f"ladder_{step} cell-http")] for step in (500, 1000, 1600, 2400, "maximum")]
+    return ours + [["PostgreSQL", *queue_row(output, f"ladder_{step} postgres")] for step in (2400, "maximum")]
+
+
+def takeover(output: str) -> list[Row]:
+    return [figures(output, "takeover:", 2)]
+
+
+def hour(output: str) -> list[Row]:
+    groups = {"free": "nine without limits", "throttled": "two at 20 messages/s", "full": "one at its quota"}
     rows = []
-    for load in ("steady", "maximum"):
-        for server, name in servers.items():
-            rate, stored, delivered, p50, p99, cores, load_cores, commits = figures(output, f"{load} {server}", 8)
-            rows.append([load, name, rate, stored, delivered, f"{p50}/{p99}", f"{cores}/{load_cores}", commits])
+    for group, name in groups.items():
+        count, *times = figures(output, f"latency {group}", 7)
+        rows.append([name, count, "/".join(times[:3]), "/".join(times[3:])])
+    return rows
+
+
+def site_writes(output: str) -> list[Row]:
+    rows = []
+    for seconds, name in {1: "one a second", 10: "one in 10 s"}.items():
+        ours = figures(output, f"glocal {seconds}", 4)
+        theirs = figures(output, f"nats {seconds}", 4)
+        rows.append([name, ours[0], f"{ours[1]} ({theirs[1]})", f"{ours[2]} ({theirs[2]})", f"{ours[3]} ({theirs[3]})"])
     return rows
 
 
@@ -151,7 +183,8 @@ TABLES: dict[str, Callable[[str], list[Row]]] = {
     table.__name__: table
     for table in (
         *(chart, bad_links, link_bytes, failover, attacks),
-        *(rates, speed, flood, large_flood),
+        *(rates, limits, speed, flood, large_flood),
+        *(ladder, takeover, hour, site_writes),
         *(mqtt_bursts, mqtt_devices, mqtt_singles, mqtt_sessions),
     )
 }

@@ -14,7 +14,8 @@ Twelve tenants offer 70 messages/s each in region-a, for N minutes: 2 by default
 three workers of each tenant process them in region-b. Two tenants are limited to 20 messages/s, and one to 768 KiB.
 
 The verdict is PASS if no answered message is lost, no refused one is delivered, no tenant sees another's message, the limits
-hold, each tenant reaches 80 % of its rate, and reported usage equals the load's own count.
+hold, each tenant reaches 80 % of its rate, and the home's usage and 'glocal usage' equal the load's own counts. The latencies
+are those that the load sees, with its own delays and with the takeovers.
 
 --short runs seven of the tenants for 15 seconds, and demands no least rate.
 
@@ -159,4 +160,13 @@ say "${#NODES[@]} brokers are up; minutes of load: $MINUTES"
 LOAD=("$!")
 if $CELL; then take_over; fi
 wait "${LOAD[0]}"
+
+# A broker that stops writes its last counts.
+SERVING=(region-a-broker region-b-broker) DIRECTORIES=()
+$CELL || SERVING+=(global-broker)
+for node in "${SERVING[@]}"; do
+    stop_node "$node" >/dev/null
+    DIRECTORIES+=("$MESH_DIR/nodes/$node")
+done
+"$REPO/tests/clients/python/.venv/bin/python" "$REPO/tests/soak/usage.py" "$MESH_BIN" "$MESH_DIR/counted.json" "${DIRECTORIES[@]}"
 PASSED=1

@@ -27,6 +27,10 @@ CATCH_UP_PATIENCE = 1.4
 # Memory counts as constant if it grows by less than this share of the added backlog.
 MEMORY_SHARE_MAX = 0.05
 MIB = 1 << 20
+READING = b'{"device":"meter-17","time":"2026-11-02T08:15:30Z","kwh":18234.51,"volts":229.8}'
+# Goals for the bytes that a site writes for one reading, by the seconds between two.
+WRITTEN_BYTES_MAX = {1: 5500, 10: 8000}
+YEAR_SECONDS = 365 * 86400
 
 
 def read_options():
@@ -41,6 +45,7 @@ def read_options():
     parser.add_argument("--cut", type=float, default=30)
     parser.add_argument("--sources", type=int, default=100)
     parser.add_argument("--seconds", type=float, default=10)
+    parser.add_argument("--interval", type=int, action="append")
     return parser.parse_args()
 
 
@@ -108,13 +113,24 @@ class Pair:
 
         await until(f"{name} has {count} messages at {domain} of {self.name}", has_all)
 
-    async def has_bridge(self):
+    async def page_of_site(self):
         url = f"http://{OPTIONS.site}:" + ("32080/metrics" if self.is_glocal else "8222/leafz")
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        page = await asyncio.to_thread(lambda: opener.open(url, timeout=10).read().decode())
+        return await asyncio.to_thread(lambda: opener.open(url, timeout=10).read().decode())
+
+    async def has_bridge(self):
+        page = await self.page_of_site()
         if self.is_glocal:
             return bool(re.search(r"(?m)^glocal_edge_up\{.*\} 1$", page))
         return any(leaf["account"] == "acme" for leaf in json.loads(page)["leafs"] or ())
+
+    async def commits(self):
+        """Returns the number of commits of the site. nats-server does not tell it."""
+        return int(re.search(r"(?m)^glocal_stream_commits_total (\d+)$", await self.page_of_site())[1]) if self.is_glocal else 0
+
+    def written_bytes(self):
+        """Returns the bytes that the site has given to its file system, in whole pages."""
+        return int(re.search(r"(?m)^write_bytes: (\d+)", pathlib.Path("/proc", self.pids["site"], "io").read_text())[1])
 
     def processor_seconds(self):
         """Returns the processor time of the home."""
@@ -303,12 +319,47 @@ async def backlog(pairs):
             )
 
 
+# ── Writes of a site
+
+
+async def read_slowly(pair, interval):
+    """Publishes lone readings at the site. Returns the commits and the written bytes for each."""
+    name = f"readings{interval}"
+    await pair.create_origin(name)
+    await pair.create_copy(name)
+    await pair.site.request(name, READING, 60)
+    await pair.await_count("home", name, 1)
+
+    count = int(OPTIONS.seconds // interval)
+    commits, written, began = await pair.commits(), pair.written_bytes(), time.monotonic()
+    for number in range(1, count + 1):
+        await pair.site.request(name, READING, 60)
+        await asyncio.sleep(began + number * interval - time.monotonic())
+    await pair.await_count("home", name, 1 + count)
+    figures = (await pair.commits() - commits) / count, (pair.written_bytes() - written) / count
+    await pair.delete(name)
+    return figures
+
+
+async def writes(pairs):
+    print(f"\n{'writes':10} {'every, s':>9} {'commits':>8} {'B a reading':>12} {'GB a year':>10} {'memory, MiB':>12}")
+    for interval in OPTIONS.interval or WRITTEN_BYTES_MAX:
+        results = await asyncio.gather(*(read_slowly(pair, interval) for pair in pairs))
+        for pair, (commits, written) in zip(pairs, results, strict=True):
+            shown = f"{commits:.2f}" if pair.is_glocal else "-"
+            year_gb = written * YEAR_SECONDS / interval / 1e9
+            print(f"{pair.name:10} {interval:9} {shown:>8} {written:12.0f} {year_gb:10.0f} {pair.memory_mib('site'):12.0f}", flush=True)
+            pair.goal(f"commits_every_{interval}_s", commits, "most", 1.02)
+            if interval in WRITTEN_BYTES_MAX:
+                pair.goal(f"written_bytes_every_{interval}_s", written, "most", WRITTEN_BYTES_MAX[interval])
+
+
 async def main():
     pairs = list(map(Pair, OPTIONS.pairs))
     for pair in pairs:
         await pair.start()
     for part in OPTIONS.parts:
-        await {"idle": idle, "resume": resume, "backlog": backlog}[part](pairs)
+        await {"idle": idle, "resume": resume, "backlog": backlog, "writes": writes}[part](pairs)
     print()
 
 

@@ -1,4 +1,7 @@
-"""The two ways of the soak test to a broker. Both give answers in the form of the JetStream API."""
+"""The two ways of the soak test to a broker. Both give answers in the form of the JetStream API.
+
+Each link counts what it has sent and got in `usage`, with the names of `glocal usage`.
+"""
 
 import asyncio
 import base64
@@ -15,12 +18,18 @@ UNAVAILABLE = 10008
 Message = collections.namedtuple("Message", "subject data reply")
 
 
+def note(usage, figure, payloads):
+    usage[f"{figure}_messages"] += len(payloads)
+    usage[f"{figure}_bytes"] += sum(map(len, payloads))
+
+
 class Nats:
     """One connection of nats-py."""
 
     @classmethod
     async def connect(cls, port, tls, on_error):
         link = cls()
+        link.usage = collections.Counter()
         link.connection = await nats.connect(
             f"tls://127.0.0.1:{port}", tls=tls, allow_reconnect=False, connect_timeout=PATIENCE_S, error_cb=on_error
         )
@@ -37,6 +46,7 @@ class Nats:
     async def publish(self, subject, payload, headers):
         """Returns the answer, and true if an earlier attempt had an unknown outcome."""
         reply = await self.connection.request(subject, payload, PATIENCE_S, headers=headers)
+        note(self.usage, "accepted", [payload])
         return json.loads(reply.data), False
 
     async def pull(self, stream, count, lease_s):
@@ -48,6 +58,7 @@ class Nats:
         with contextlib.suppress(TimeoutError):
             while len(batch) < count and (message := await self.inbox.next_msg(lease_s)).reply:
                 batch.append(message)
+        note(self.usage, "delivered", [message.data for message in batch])
         return batch
 
     async def acknowledge(self, message, word, lease_s):
@@ -69,6 +80,7 @@ class Http:
     @classmethod
     async def connect(cls, port, tls, _on_error):
         link = cls()
+        link.usage = collections.Counter()
         link.port, link.tls, link.idle, link.places = port, tls, [], asyncio.Semaphore(cls.CONNECTIONS)
         return link
 
@@ -108,6 +120,10 @@ class Http:
         async with asyncio.timeout(2 * PATIENCE_S):
             while True:
                 status, answered, content = await self.exchange(f"{head}\r\n".encode() + body)
+                if status == 429:
+                    self.usage["refused"] += 1
+                elif path.startswith("/publish/"):
+                    note(self.usage, "accepted", [body])
                 if status not in (429, 503, 504):
                     return json.loads(content or b"[]"), was_unknown
                 was_unknown |= status == 504
@@ -137,7 +153,9 @@ class Http:
         jobs, _ = await self.request("POST", f"/streams/{stream}/consumers/workers/next?batch={count}&wait_ms=1000")
         if "error" in jobs:
             raise RuntimeError(f"a pull of {stream}: {jobs}")
-        return [Message(job["subject"], base64.b64decode(job["data"]), job["ack"]) for job in jobs]
+        batch = [Message(job["subject"], base64.b64decode(job["data"]), job["ack"]) for job in jobs]
+        note(self.usage, "delivered", [message.data for message in batch])
+        return batch
 
     async def acknowledge(self, message, word, _lease_s):
         [answer], was_unknown = await self.request("POST", "/acks", json.dumps([{"ack": message.reply, "do": word}]).encode())

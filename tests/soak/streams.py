@@ -15,6 +15,7 @@ import base64
 import collections
 import contextlib
 import itertools
+import json
 import logging
 import os
 import pathlib
@@ -23,6 +24,7 @@ import sys
 import time
 import tomllib
 
+import latencies
 from links import PATIENCE_S, UNAVAILABLE, Http, Nats
 from support.polling import until
 
@@ -63,6 +65,9 @@ class Tenant:
         # Counts of deliveries of dead letters, and the jobs and letters whose acknowledgement has lost its answer.
         self.letters, self.presumed = collections.Counter(), set()
         self.log = {}
+        # Times of the publishes whose jobs have not been delivered, and the latencies since such times.
+        self.began = {}
+        self.stored, self.finished = latencies.Latencies(), latencies.Latencies()
         self.findings = {}
         self.working, self.abandons_until = False, 0
         # Time for one job. The workers of the tenant with a quota are too slow, so its queue fills.
@@ -140,7 +145,12 @@ class Tenant:
         return await self.publisher.publish(subject(n), payload or self.payload(n), {"Nats-Msg-Id": str(n)})
 
     async def publish(self, n):
+        began = time.monotonic()
+        if not is_event(n):
+            self.began[n] = began
         answer, was_unknown = await self.send(n)
+        if "error" not in answer:
+            self.stored.record(time.monotonic() - began)
         self.counts["unknown"] += was_unknown
         self.expect(was_unknown or not answer.get("duplicate"), "duplicate", f"the new id {n} got {answer}")
         if n % 200 == 7:
@@ -152,6 +162,7 @@ class Tenant:
             self.expect("error" in lost or answer == lost | {"duplicate": True}, "duplicate", f"{lost}, then {answer}")
         if error := answer.get("error"):
             self.state[n] = REFUSED
+            self.began.pop(n, None)
             self.refusals[error["err_code"]] += 1
             self.expect(error["err_code"] in (UNAVAILABLE, self.quota and OVER_QUOTA), "refusal", f"message {n}: {error}")
             return
@@ -187,6 +198,8 @@ class Tenant:
             await connection.acknowledge(message, "ack", LEASE_S)
             return
         delivery = self.count_delivery(self.deliveries, n, message)
+        # A job that fails on purpose has no latency.
+        began = self.began.pop(n, None)
         self.revoke(n, "done")
         self.expect(message.subject == subject(n), "subject", f"job {n} came as {message.subject}")
         self.expect(delivery <= DELIVERIES, "deliveries", f"{message.reply} is one too many")
@@ -196,6 +209,8 @@ class Tenant:
             self.counts["abandoned"] += 1
         else:
             await self.finish(connection, message, n, "done")
+            if began is not None:
+                self.finished.record(time.monotonic() - began)
 
     async def bury(self, connection, letter):
         n = self.identify(letter.data)
@@ -388,6 +403,10 @@ def report(tenants):
     for t in tenants:
         limit = f"{t.rate_max}/s" if t.rate_max else f"{t.quota >> 10} KiB" if t.quota else "-"
         print(f"{t.name:10}{limit:>10}", *(f"{t.counts[column]:10}" for column in columns), "", dict(t.refusals) or "-")
+    groups = {"free": [], "throttled": [], "full": []}
+    for t in tenants:
+        groups["throttled" if t.rate_max else "full" if t.quota else "free"].append(t)
+    latencies.report(groups)
     for t in tenants:
         for kind, detail in t.findings.items():
             print(f"FAIL  {t.name}: {kind}: {detail}")
@@ -416,7 +435,10 @@ async def main(options):
         # One after the other: on a busy machine, handshakes that share this thread miss the broker's deadline.
         for tenant in tenants:
             await tenant.set_up(options, connections)
-        return await judge(tenants, options)
+        is_clean = await judge(tenants, options)
+    usage = {t.name: sum((link.usage for link in (t.auditor, t.publisher, *t.workers)), collections.Counter()) for t in tenants}
+    (options.mesh / "counted.json").write_text(json.dumps(usage))
+    return is_clean
 
 
 if __name__ == "__main__":

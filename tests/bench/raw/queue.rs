@@ -44,9 +44,12 @@ pub(crate) struct Queue {
     /// The server is PostgreSQL, and the queue is a table.
     #[arg(long)]
     postgres: bool,
-    /// The server is the HTTP port of a broker. Each message is one request, on as many connections as there are workers.
+    /// The server is the HTTP port of a broker. Each message is one request.
     #[arg(long, conflicts_with = "postgres")]
     http: bool,
+    /// Connections on which each tenant publishes over HTTP. By default, as many as it has workers.
+    #[arg(long, requires = "http")]
+    publishers: Option<usize>,
     /// Broker to read the CPU time of, `<name>=<pid>`.
     #[arg(long = "broker", value_parser = named_process)]
     brokers: Vec<(String, u32)>,

@@ -47,7 +47,7 @@ pub(super) async fn prepare(agent: &Agent, ledger: &Rc<Ledger>, tasks: &mut Join
     request(&mut link, "PUT /v1/streams/JOBS", "", &stream).await?;
     let consumer = json!({"max_ack_pending": WINDOW}).to_string();
     request(&mut link, "PUT /v1/streams/JOBS/consumers/workers", "", &consumer).await?;
-    for _ in 0..ledger.options.workers.max(1) {
+    for _ in 0..ledger.options.publishers.unwrap_or(ledger.options.workers).max(1) {
         tasks.spawn_local(send(agent.connect(b"", None).await?, Rc::clone(ledger)));
     }
     for _ in 0..ledger.options.workers {

@@ -49,6 +49,9 @@ pub(crate) struct Rates {
     /// Stores the messages first, and measures a worker that awaits each fetch and each acknowledgement.
     #[arg(long, requires = "count", requires = "consumers")]
     work: bool,
+    /// Stores nothing, and measures round trips: each `PING` awaits its `PONG`.
+    #[arg(long, conflicts_with = "work")]
+    pings: bool,
 }
 
 pub(crate) async fn rates(options: Rates) -> Result<()> {
@@ -64,6 +67,8 @@ pub(crate) async fn rates(options: Rates) -> Result<()> {
     let measured = Measured::begin("nats", &options.brokers);
     let count = if options.work {
         work(link, stored, length).await?
+    } else if options.pings {
+        ping(link, length).await?
     } else {
         stored = publish(link, &options, options.window.get(), length).await?;
         stored
@@ -129,6 +134,21 @@ async fn work(link: &mut Link, stored: usize, length: Duration) -> Result<usize>
         finished += 1;
     }
     Ok(finished)
+}
+
+/// Makes round trips for a time, and returns their number.
+async fn ping(link: &mut Link, length: Duration) -> Result<usize> {
+    let began = Instant::now();
+    let mut count = 0;
+    while began.elapsed() < length {
+        link.output.extend_from_slice(b"PING\r\n");
+        while !link.input.windows(4).any(|word| word == b"PONG") {
+            link.exchange().await?;
+        }
+        link.input.clear();
+        count += 1;
+    }
+    Ok(count)
 }
 
 /// Sends one request, and returns the reply subject of its answer.
