@@ -126,7 +126,9 @@ class Pair:
 
     async def commits(self):
         """Returns the number of commits of the site. nats-server does not tell it."""
-        return int(re.search(r"(?m)^glocal_stream_commits_total (\d+)$", await self.page_of_site())[1]) if self.is_glocal else 0
+        if not self.is_glocal:
+            return 0
+        return int(re.search(r"(?m)^glocal_stream_commits_total\S* (\d+)$", await self.page_of_site())[1])
 
     def written_bytes(self):
         """Returns the bytes that the site has given to its file system, in whole pages."""
