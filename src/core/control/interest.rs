@@ -389,7 +389,9 @@ impl Interests {
             return Err(RecordError::Full);
         }
         let is_neighbour = mesh.metered_edges(puller).next().is_some();
-        state.streams.extend_lease(puller, is_neighbour, || mesh.has_metered_edge(tenant, puller), mesh.now);
+        // With short leases, each site would exchange renewals with all others all the time.
+        let is_long = || mesh.is_calm() || mesh.has_metered_edge(tenant, puller);
+        state.streams.extend_lease(puller, is_neighbour, is_long, mesh.now);
         self.busy.insert(tenant);
         Ok(())
     }

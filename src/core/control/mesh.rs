@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::tables::Tables;
 use crate::keys::TenantKey;
-use crate::mesh::edge::{Edge, EdgeKey, TenantSet};
+use crate::mesh::edge::{Edge, EdgeKey, Pace, TenantSet};
 use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::BrokerIndex;
 use crate::mesh::topology::Topology;
@@ -138,6 +138,12 @@ impl Mesh {
         let names = section.metered_edges().filter_map(|name| Label::parse(name).ok());
         let mut ends = names.filter_map(|name| self.topology.ends(&name)).flatten();
         ends.any(|end| end == other || end == self.topology.own())
+    }
+
+    /// Returns true if this broker's only edge is calm.
+    pub(super) fn is_calm(&self) -> bool {
+        let mut edges = self.edges.values();
+        edges.len() == 1 && edges.all(|state| state.edge.pace() == Pace::Calm)
     }
 
     /// Returns the tenants that an edge carries now.

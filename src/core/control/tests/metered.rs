@@ -65,9 +65,28 @@ fn far_world() -> World {
     world
 }
 
+/// Returns the same brokers as [`far_world`], each behind a calm edge.
+fn calm_world() -> World {
+    let mut world = World::new();
+    world.edges.iter().flatten().for_each(|edge| edge.set_pace(crate::mesh::edge::Pace::Calm));
+    (0..EDGES.len()).for_each(|edge| world.up(edge));
+    let _ = world.nodes[0].close_session(7);
+    world.subscriber(2, "tenantA", "x");
+    pass_seconds(&mut world, 120);
+    world
+}
+
 #[test]
 fn a_broker_behind_a_metered_edge_rarely_asks_far_brokers_and_learns_their_changes() {
-    let mut world = far_world();
+    rarely_asks_and_learns_changes(far_world());
+}
+
+#[test]
+fn sites_with_calm_edges_rarely_ask_each_other_and_learn_their_changes() {
+    rarely_asks_and_learns_changes(calm_world());
+}
+
+fn rarely_asks_and_learns_changes(mut world: World) {
     let routed = world.routed;
     pass_seconds(&mut world, METERED_REST_MS / 2_000);
     assert_eq!(world.routed, routed);
@@ -80,14 +99,15 @@ fn a_broker_behind_a_metered_edge_rarely_asks_far_brokers_and_learns_their_chang
 
 #[test]
 fn changes_during_a_far_cut_arrive_when_it_ends() {
-    let mut world = far_world();
-    world.down(1);
-    world.subscriber(2, "tenantA", "y");
-    pass_seconds(&mut world, 120);
-    world.up(1);
-    pass_seconds(&mut world, 2);
-    assert_eq!(world.remote_targets(1, "tenantA", "y").len(), 1);
-    let routed = world.routed;
-    pass_seconds(&mut world, 120);
-    assert_eq!(world.routed, routed);
+    for mut world in [far_world(), calm_world()] {
+        world.down(1);
+        world.subscriber(2, "tenantA", "y");
+        pass_seconds(&mut world, 120);
+        world.up(1);
+        pass_seconds(&mut world, 2);
+        assert_eq!(world.remote_targets(1, "tenantA", "y").len(), 1);
+        let routed = world.routed;
+        pass_seconds(&mut world, 120);
+        assert_eq!(world.routed, routed);
+    }
 }

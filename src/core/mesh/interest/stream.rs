@@ -4,7 +4,7 @@
 //! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
 //! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of
 //! unacknowledged ones. If an acknowledgement is late, the list is sent again. If the lease is not renewed, the stream
-//! ends. If one of the two brokers has a metered edge, the lease is long, and the receiver learns that from [`LONG_LEASE`].
+//! ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the receiver learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -192,16 +192,16 @@ impl Streams {
     }
 
     /// Gives a broker that has just made a request the long lease of a metered edge, if its stream has one or if `is_neighbour` is
-    /// true. A stream that has sent nothing yet gets one if `is_metered` says so.
+    /// true. A stream that has sent nothing yet gets one if `is_long` says so.
     pub(crate) fn extend_lease(
         &mut self,
         puller: BrokerIndex,
         is_neighbour: bool,
-        is_metered: impl FnOnce() -> bool,
+        is_long: impl FnOnce() -> bool,
         now: Time,
     ) {
         let Some(stream) = self.streams.get_mut(&puller) else { return };
-        if stream.sent == 0 && is_metered() {
+        if stream.sent == 0 && is_long() {
             (stream.sent, stream.acked) = (LONG_LEASE, LONG_LEASE);
         }
         if is_neighbour || stream.sent & LONG_LEASE != 0 {
