@@ -27,13 +27,13 @@ Needs root, 5 GiB in TMPDIR, and about 7 minutes.
                     backlog   the share of the link that a catch-up fills, another tenant's p99 meanwhile, and the memory of both
                               ends; first for a tenth of the messages, to see if memory grows with them
                   or only, because nats-server then syncs each message:
-                    writes    the commits and bytes that a site writes for lone readings; 10 minutes for each interval
+                    writes    the commits and bytes that a site writes for lone readings; 20 minutes for each interval
   --interval N    writes: seconds between two readings; may be repeated; 1 and 10
   --broker NAME   only this one
   --messages N    messages of 1 KiB in the backlog; 1000000
   --cut SECONDS   length of the cut; 30
   --sources N     idle sources, each of a stream of its own; 100
-  --seconds N     length of each measurement of an idle home or link; 10. For writes, 610, so that it includes a checkpoint
+  --seconds N     length of each measurement of an idle home or link; 10. For writes, 1210, so that it includes a checkpoint
 
 examples:
   run/bench/sites.sh
@@ -58,7 +58,7 @@ done
 NATS_SYNC=''
 if [[ ${PARTS[*]} == *writes* ]]; then
     [ "${PARTS[*]}" = writes ] || die "the part 'writes' runs only alone"
-    NATS_SYNC=', sync_interval: always' OPTIONS=(--seconds 610 "${OPTIONS[@]}")
+    NATS_SYNC=', sync_interval: always' OPTIONS=(--seconds 1210 "${OPTIONS[@]}")
 fi
 [ ${#BROKERS[@]} -gt 0 ] || BROKERS=(glocal nats)
 need_netns

@@ -265,7 +265,7 @@ fn record(mut bytes: Bytes) -> Option<(u32, Bytes)> {
 fn unusable(path: &Path, reason: &str, file_bytes: usize) -> StoreError {
     StoreError::Corrupted(format!(
         "{} {reason}; put the file back, or replace it with {file_bytes} zero bytes to give up the changes of the last \
-         10 minutes before the broker ended",
+         20 minutes before the broker ended",
         path.display()
     ))
 }
