@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use glocal_core::backoff::Backoff;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, METERED_REFUSAL_MS_MAX};
 use glocal_core::name::SiteName;
@@ -238,7 +239,7 @@ impl Copies<'_> {
         let reply = format!("{}-0-{}", id.0, offer.number);
         answers.push(Answer { reply, ..Answer::new(target, payload) });
         offer.tries = offer.tries.saturating_add(1);
-        Some((COPY_PAUSE_MS_MIN << offer.tries.min(8)).min(longest_ms))
+        Some(Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(offer.tries.min(8)))
     }
 
     /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.

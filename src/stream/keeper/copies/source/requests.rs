@@ -4,6 +4,7 @@
 //! into the buffer is dropped, and the copy asks for it again.
 
 use bytes::Bytes;
+use glocal_core::backoff::Backoff;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{
     COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, METERED_REFUSAL_MS_MAX,
@@ -190,7 +191,7 @@ impl Copies<'_> {
             _ if source.run().is_some_and(Run::is_metered) => METERED_REFUSAL_MS_MAX,
             _ => COPY_IDLE_MS,
         };
-        let pause_ms = (COPY_PAUSE_MS_MIN << source.refusals.min(8)).min(longest_ms);
+        let pause_ms = Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(source.refusals.min(8));
         source.refusals = source.refusals.saturating_add(1);
         source.fault = Some(fault);
         self.save_lag(id);

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use glocal_core::backoff::Backoff;
 use glocal_core::limits::{
     COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WINDOW_BYTES_MAX, METERED_REST_MS, MQTT_PEER_IDLE_MS_MAX,
 };
@@ -146,7 +147,7 @@ impl Sessions {
         let asks_at = keeper.now.plus_millis(receiving.pause_ms);
         receiving.asks_at = Some(asks_at);
         receiving.is_resting = false;
-        receiving.pause_ms = (2 * receiving.pause_ms).min(MQTT_PEER_IDLE_MS_MAX);
+        receiving.pause_ms = Backoff { first: 0, longest: MQTT_PEER_IDLE_MS_MAX }.after(receiving.pause_ms);
         self.timers.wake(number, asks_at);
     }
 
