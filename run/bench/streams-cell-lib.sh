@@ -99,6 +99,8 @@ part_ladder() {
     [ ${#LEFT_OUT[@]} -eq 0 ] || die "${LEFT_OUT[*]}"
     serve_postgres postgres
     sync -f "$WORK"
+    # The first commit of each tenant is a checkpoint.
+    load cell-http warm_up queue --http "${ours[@]}" --count 100
     heading
     for rate in 500 1000 1600 2400; do queue cell-http "ladder_$rate" "${ours[@]}" --rate "$((rate / 4))"; done
     queue postgres ladder_2400 "${plain[@]}" --rate 2400
