@@ -73,6 +73,8 @@ async def main() -> None:
             require(await office.answer(packet_id) == 0, "an order is refused")
         print(f"{fault.__name__}: {len(orders)} orders are acknowledged", flush=True)
 
+    # The last answers can come before the kill, and then no broker is active yet.
+    await mesh.settle()
     for device in (present, await connect("absent", port)):
         await until("a device has the last order", lambda device=device: orders[-1] in device.payloads())
         require(device.payloads() == orders, f"orders are lost, repeated or in another order: {device.payloads()}")
