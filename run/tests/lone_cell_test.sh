@@ -38,7 +38,7 @@ make_cell() {
     {
         printf 'fabric = "lone"\noperator = "operator"\n[[region]]\nname = "site"\n'
         for broker in a b; do
-            printf '[[node]]\nname = "site/%s"\nrole = "region"\nhosts = ["127.0.0.1"]\nnats_port = 0\n' "$broker"
+            printf '[[node]]\nname = "site/%s"\nrole = "region"\nhosts = ["127.0.0.1", "localhost"]\nnats_port = 0\n' "$broker"
             printf 'stream_key_file = "%s"\n' "$MESH_DIR/stream-key"
             postgres_keys "$MESH_DIR/db"
         done
@@ -103,7 +103,15 @@ IFS=$'\t' read -r _ version NATS_SERVER < <("$REPO/run/bench/peers/install.sh" n
 [ "$version" != - ] || die "nats-server 2.15 is missing: $NATS_SERVER"
 anna object delete files --bucket >/dev/null
 anna stream delete log >/dev/null
+cat "$CLIENTS/stream-differences.toml" - >"$MESH_DIR/differences.toml" <<'END'
+
+[[difference]]
+scenario = "create_stream"
+fact = ["replicas: error", "replicas: config.num_replicas"]
+reason = "a cell accepts replicas, as a cluster of nats-server does"
+END
 check 'NATS libraries behave as with nats-server' "$CLIENTS/compare.py" --streams --no-compiled --nats-server "$NATS_SERVER" \
+    --differences "$MESH_DIR/differences.toml" \
     --other-url "$URL" --other-ca "${ANNA[0]}" --other-cert "${ANNA[1]}" --other-key "${ANNA[2]}"
 stop_node $NODE >/dev/null
 check 'their workers finish a backlog, and resume after a restart' "$CLIENTS/python/.venv/bin/python" -B "$CLIENTS/workers.py" \
