@@ -115,7 +115,7 @@ check 'NATS libraries behave as with nats-server' "$CLIENTS/compare.py" --stream
     --other-url "$URL" --other-ca "${ANNA[0]}" --other-cert "${ANNA[1]}" --other-key "${ANNA[2]}"
 stop_node $NODE >/dev/null
 check 'their workers finish a backlog, and resume after a restart' "$CLIENTS/python/.venv/bin/python" -B "$CLIENTS/workers.py" \
-    --home "$MESH_BIN" "$MESH_DIR/nodes/$NODE/node.toml" --near "$URL" "${ANNA[@]}" --far "$URL" "${ANNA[@]}" \
+    --cell --home "$MESH_BIN" "$MESH_DIR/nodes/$NODE/node.toml" --near "$URL" "${ANNA[@]}" --far "$URL" "${ANNA[@]}" \
     --nats-server "$NATS_SERVER" --directory "$MESH_DIR" --library nats.js nats-py
 check 'random operations behave as with nats-server' "$REPO/run/tests/streams_differential_test.sh" --cell --lone --seeds 0..8
 summary

@@ -48,6 +48,11 @@ class Place:
         async with await nats.connect(url, tls=tls) as connection:
             yield connection.jetstream(timeout=PATIENCE_SECONDS)
 
+    async def is_served(self):
+        with contextlib.suppress(nats.errors.Error):
+            async with self.streams() as streams:
+                return await streams.account_info()
+
     @contextlib.asynccontextmanager
     async def worker(self, library, stream, work_ms):
         command = [*WORKERS[library], *self.arguments, stream, work_ms]
@@ -95,7 +100,7 @@ async def time_of_run(worker, payload):
     return time.monotonic()
 
 
-async def check_restarts(libraries, home, near, far, restarts):
+async def check_restarts(libraries, home, near, far, restarts, is_cell):
     """Restarts the home while workers in another region wait, and stores a job for each as soon as it is back."""
     names = [f"waiting-{number}" for number in range(len(libraries))]
     async with contextlib.AsyncExitStack() as stack:
@@ -116,6 +121,9 @@ async def check_restarts(libraries, home, near, far, restarts):
             await asyncio.to_thread(home.process.wait, PATIENCE_SECONDS)
             await asyncio.sleep(pause_seconds)
             await asyncio.to_thread(home.start, PATIENCE_SECONDS)
+            if is_cell:
+                # After a kill, a cell refuses requests until the old lease has ended.
+                await until("the cell answers", near.is_served)
             began = time.monotonic()
             payload = f"{stop.name}-{pause_seconds}".encode()
             async with near.streams() as streams:
@@ -133,15 +141,10 @@ async def check_all(options, home, reference):
     if CHECKS_BOUNDS:
         restarts += [(signal.SIGKILL, 0), (signal.SIGTERM, 0), (signal.SIGTERM, 3), (signal.SIGTERM, 40)]
 
-    async def is_reached():
-        with contextlib.suppress(nats.errors.Error):
-            async with far.streams() as streams:
-                return await streams.account_info()
-
-    await until("a route to the home", is_reached)
+    await until("a route to the home", far.is_served)
     checks = [check_backlog(library, reference, [near, far]) for library in options.library]
     failures = 0
-    for check in [*checks, check_restarts(options.library, home, near, far, restarts)]:
+    for check in [*checks, check_restarts(options.library, home, near, far, restarts, options.cell)]:
         async for is_fine, line in check:
             print("ok   " if is_fine else "FAIL ", line, flush=True)
             failures += not is_fine
@@ -150,6 +153,7 @@ async def check_all(options, home, reference):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--cell", action="store_true", help="the home is the only running broker of a cell")
     parser.add_argument("--home", nargs=2, required=True, metavar=("BINARY", "CONFIGURATION"))
     parser.add_argument("--near", nargs=4, required=True, metavar=("URL", "CA", "CERT", "KEY"))
     parser.add_argument("--far", nargs=4, required=True, metavar=("URL", "CA", "CERT", "KEY"))
