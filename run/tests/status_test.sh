@@ -55,8 +55,9 @@ first_screen_names() {
 # put_at_full STREAM BYTES: a client of that site stores a message there.
 put_at_full() { head -c "$2" /dev/zero | on press stream put "$1" --server "127.0.0.1:$(node_key full broker_port)"; }
 
+# Only 'readings' may get a refusal. The site can report its problem at once, with the streams that it has refused so far.
 fill() {
-    while put_at_full files 30000; do :; done
+    for _ in 1 2 3; do put_at_full files 30000 || return 1; done
     ! put_at_full readings 30000
 }
 
