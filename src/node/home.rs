@@ -261,7 +261,7 @@ impl Task {
         [acts_at, takes_at, self.retries.wakes_at()].into_iter().flatten().min()
     }
 
-    /// Keeps a task that stops alive for new work. An operation may wait for its turn before its change waits for a commit.
+    /// Delays the end of this task until the commit of new work has begun. The work may first wait for its turn, and then for a commit.
     const fn settle_from(&mut self, now: Time) {
         self.settles_at = now.plus_millis(2 * COMMIT_DELAY_MS_MAX);
     }

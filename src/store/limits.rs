@@ -7,7 +7,7 @@ use glocal_stream::load::{LARGE_VALUE_BYTES, SEPARATED_BYTES};
 pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Longest time that a change stays in the memtable, in milliseconds. The space of deleted messages returns only afterwards.
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
-/// The same time in an embedded store whose checkpoint would free little, in milliseconds. A checkpoint writes as much as 50 commits.
+/// The same time in an embedded store whose checkpoint would free little, in milliseconds. A checkpoint writes far more than a commit.
 pub(crate) const QUIET_MEMTABLE_MS_MAX: u64 = 1_200_000;
 /// Space that is too little to be worth a checkpoint, in bytes.
 pub(crate) const QUIET_FREED_BYTES_MAX: usize = 256 * 1024;

@@ -55,12 +55,12 @@ pub(super) struct Member {
     pub(super) decided: Vec<Operation>,
     /// Time of the oldest change that needs a commit, and is in none yet.
     pub(super) changed_at: Option<Time>,
+    /// Cost of the steps that have made those changes.
+    pub(super) changes_cost: u64,
     /// Time at which deferred changes get a commit of their own.
     deferred_until: Option<Time>,
     /// True if this store is about to be removed, so that no change may be deferred.
     pub(super) is_draining: bool,
-    /// Cost of the steps that have made those changes.
-    pub(super) changes_cost: u64,
     /// True if the last commit failed with [`CommitError::Deposed`].
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
@@ -164,7 +164,7 @@ impl Member {
         self.keeper.deadline() == Some(Deadline::NextCommit)
     }
 
-    /// Makes deferred changes need a commit if they are old, or if `must_flush` says so. Otherwise returns the time for that.
+    /// Ends the deferral if it is old, if the store drains, or if `must_flush` is true. Returns its deadline if it continues.
     pub(super) fn review_deferral(&mut self, must_flush: bool, now: Time) -> Option<Time> {
         let end = self.deferred_until.take().unwrap_or(now.plus_millis(DEFERRED_MS_MAX));
         if !self.is_deferring() {

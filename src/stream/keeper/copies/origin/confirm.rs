@@ -16,7 +16,7 @@ use crate::config::Retention;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::{Matched, Walk};
-use crate::keeper::{Cache, ConsumerId, Progress, StepError, StreamId, done};
+use crate::keeper::{Cache, ConsumerId, Deadline, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::protocol::Mode;
 use crate::rows::Pending;
@@ -154,7 +154,7 @@ impl Copies<'_> {
 
     /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a step for each.
     ///
-    /// The position and these deletions are [deferred](crate::keeper::Deadline) together, so a lone message costs its origin one commit.
+    /// The position and these deletions are [deferred](Deadline) together, so a lone message costs its origin one commit.
     pub(super) fn follow_confirmation(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         if self.catalog().consumer(id)?.position.looked >= confirmed {
             return Ok(Progress::Done(()));
@@ -162,14 +162,15 @@ impl Copies<'_> {
         let before = self.cache().deadline;
         let cost_before = self.cache().cost;
         let progress = self.pass_confirmed(id, confirmed)?;
-        if !self.reports_finished(id.stream)? {
+        // The check looks at each consumer of the stream, so a backlog whose commit is awaited anyway skips it.
+        if before < Deadline::BeforeAnswers && !self.reports_finished(id.stream)? {
             let cost = self.cache().cost - cost_before;
             self.cache_mut().defer(before, cost);
         }
         Ok(progress)
     }
 
-    /// Returns true if a stream deletes finished messages, and tells a mirror of that. No crash may undo a deletion that was told.
+    /// Returns true if a stream reports the deletion of finished messages to a bucket's mirror. A crash must not undo a reported deletion.
     fn reports_finished(&self, stream: StreamId) -> Result<bool, ApiError> {
         let deletes = self.catalog().stream(stream)?.row.config.retention != Retention::Limits;
         Ok(deletes && self.catalog().consumers_of(stream).any(Consumer::is_of_bucket_mirror))
