@@ -338,9 +338,8 @@ async def read_slowly(pair, interval):
         await pair.site.request(name, READING, 60)
         await asyncio.sleep(began + number * interval - time.monotonic())
     await pair.await_count("home", name, 1 + count)
-    figures = (await pair.commits() - commits) / count, (pair.written_bytes() - written) / count
-    await pair.delete(name)
-    return figures
+    # The streams stay, because their deletion would write during the next measurement.
+    return (await pair.commits() - commits) / count, (pair.written_bytes() - written) / count
 
 
 async def writes(pairs):
