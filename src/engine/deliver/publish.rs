@@ -271,7 +271,7 @@ fn publish_part(
     if !progress.has_room {
         if message.destination.class().is_reliable() {
             reserve::in_lanes(shared, sessions, message, now, batch)?;
-            reserve::in_windows(publisher, &brokers, message, now)?;
+            reserve::in_windows(publisher, &brokers, &found.routes, message, now)?;
         }
         progress.has_room = true;
         // Counted only now, so that a publish that waits for room counts them once.
@@ -448,7 +448,7 @@ fn publish_to_home(
     let mut brokers = TargetBrokers::new();
     brokers.push(TargetBroker::home(home.broker, home.group));
 
-    reserve::in_windows(publisher, &brokers, &copy, now)?;
+    reserve::in_windows(publisher, &brokers, routes, &copy, now)?;
 
     let is_awaited = publisher.awaits_home(message, home.class);
     if is_awaited && publisher.number.is_some() && home.class != message.destination.class() {
@@ -481,7 +481,7 @@ pub(crate) fn publish_to_broker(
     batch: &mut Batch,
 ) -> Result<(), Full> {
     let publisher = Publisher { shared, session, number: None, is_granted: false, entering: None };
-    reserve::in_windows(&publisher, std::slice::from_ref(&broker), message, now)?;
+    reserve::in_windows(&publisher, std::slice::from_ref(&broker), routes, message, now)?;
     queue_for_broker(shared, session, routes, broker, message, now, batch);
     Ok(())
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::time::Time;
 
 use super::Publisher;
@@ -33,13 +34,14 @@ pub(super) fn in_lanes(
     if batch.have_room(sessions.needing_room(), message, now) { Ok(()) } else { Err(Full) }
 }
 
-/// Checks that the windows towards the brokers have room for the message.
+/// Checks that the windows towards the brokers have room for the message. The brokers were chosen with the routes `chosen_with`.
 ///
 /// # Errors
 /// [`Full`]. Then the publisher is woken when there may be room.
 pub(super) fn in_windows(
     publisher: &Publisher<'_>,
     brokers: &[TargetBroker<'_>],
+    chosen_with: &Routes,
     message: &Message<'_>,
     now: Time,
 ) -> Result<(), Full> {
@@ -54,7 +56,14 @@ pub(super) fn in_windows(
     let is_quick = |broker: &TargetBroker<'_>| outgoing.lag(broker.target.broker, now).1 < PUBLISHER_WAIT_MS_MAX;
     let needs_room = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
     let needing_room = brokers.iter().filter(needs_room).map(|broker| broker.target.broker);
-    if outgoing.room(needing_room, message.stored_bytes(), &flow.budget) {
+    if outgoing.room(needing_room.clone(), message.stored_bytes(), &flow.budget) {
+        return Ok(());
+    }
+    // A publish that has begun keeps its targets. The window of one that is cut off since then empties only when its copies are given
+    // up, so each waiting publish would fill it again for the next one. They all join it now, and are given up together.
+    let table = message.tenant.table();
+    let is_cut_off = |broker: BrokerIndex| takes_copies(chosen_with, broker) && !takes_copies(table.routes(), broker);
+    if outgoing.room(needing_room.filter(|broker| !is_cut_off(*broker)), message.stored_bytes(), &flow.budget) {
         return Ok(());
     }
     if publisher.session.wait() {
@@ -62,4 +71,9 @@ pub(super) fn in_windows(
         flow.waiters.lock().push(Arc::clone(publisher.session));
     }
     Err(Full)
+}
+
+/// Returns true if a new message of a reliable class is kept for a broker.
+fn takes_copies(routes: &Routes, broker: BrokerIndex) -> bool {
+    routes.hop(broker).is_some() || routes.is_missed(broker)
 }

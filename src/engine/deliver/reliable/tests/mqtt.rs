@@ -119,6 +119,32 @@ fn in_a_cut_a_site_acknowledges_after_its_commit_and_the_homes_streams_refuse() 
 }
 
 #[test]
+fn stored_publishes_stop_waiting_for_the_window_of_a_broker_that_is_cut_off() {
+    let (mut line, _home, mut site) = Line::with_site(Some("s.>"));
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, "s.>"));
+    let mut devices = ["a", "b", "c", "d", "e", "f"].map(|id| line.device(A, Hello { id, ..V5 }, &[]));
+    devices[0].publish(&mut line.nodes[A], "other=0", 0, 0);
+    line.carry();
+    line.cut_region_a();
+
+    // The first four messages fill the window. The site has the others, too, so they can no longer be refused.
+    let large = format!("s/a={}", "x".repeat(RELIABLE_WINDOW_BYTES_FIRST / 4 - 2_000));
+    for device in &mut devices {
+        device.publish(&mut line.nodes[A], &large, 1, 1);
+        let request = line.request_at(A);
+        line.answer(A, &mut site, request, STORED);
+    }
+    assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [1, 1, 1, 1, 0, 0]);
+
+    line.follow_for(MISSED_MS_MAX);
+    assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [0, 0, 0, 0, 1, 1]);
+    line.pass(0);
+    line.pass(RELIABLE_GIVE_UP_MS);
+    assert_eq!(line.drops(A, Class::Ctrl, DropReason::TargetGone), 6);
+}
+
+#[test]
 fn a_subscriber_does_not_stand_in_for_a_store_that_cannot_read_its_streams() {
     let (mut line, _home, mut site) = Line::with_site(None);
     let mut device = line.device(A, V5, &[("s/#", 0)]);
