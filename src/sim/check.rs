@@ -202,7 +202,7 @@ impl World {
 
     fn check_table(&self, node: usize, tenant: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
-        let Some(held) = self.plan.tenants.get(tenant).and_then(|id| broker.tenants.by_id(id.as_str())) else {
+        let Some(held) = broker.tenants.by_id(self.plan.tenants[tenant].as_str()) else {
             return Ok(());
         };
         let table = held.table();

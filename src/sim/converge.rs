@@ -254,7 +254,7 @@ impl Mesh {
     fn check_routes(&self, number: usize, node: &Node) -> Result<(), Violation> {
         for (set, tenant) in self.sets.iter().zip(node.tenants.iter()) {
             let usable = self.edges.iter().enumerate().filter(|(edge, _)| set.contains(edge));
-            let usable = usable.filter(|(edge, _)| self.up.get(*edge).copied().unwrap_or(false));
+            let usable = usable.filter(|(edge, _)| self.up[*edge]);
             let ways = graph::ways(self.nodes.len(), number, usable.map(|(_, ends)| (*ends, 1)));
             let table = tenant.table();
             for (target, cost) in ways.iter().enumerate().filter(|(target, _)| *target != number) {

@@ -25,7 +25,10 @@ impl World {
         let side = self.random.below(2);
         let planned = self.plan.edges[edge].clone();
         let up = self.bridges[edge].as_mut().map(|b| b.pair(side).0.stage) == Some(Stage::Up);
-        let Some(victim) = planned.ends.get(side).copied().filter(|_| up) else { return Ok(()) };
+        if !up {
+            return Ok(());
+        }
+        let victim = planned.ends[side];
         let [a, b] = planned.ends;
         let peer = if side == 0 { b } else { a };
         let tenants: Vec<usize> = (0..self.plan.tenants.len()).collect();

@@ -285,7 +285,8 @@ impl World {
     pub fn change(&mut self) -> Result<(), Violation> {
         let target = self.target();
         let now = self.net.now;
-        let (Some(site), Some(handle)) = (self.net.sites.get_mut(target), &self.passing) else { return Ok(()) };
+        let Some(handle) = &self.passing else { return Ok(()) };
+        let site = &mut self.net.sites[target];
         let number = self.shape.subscriptions + self.passed;
         self.passed += 1;
         site.subscribe(handle, PASSING_SID, number, now)?;

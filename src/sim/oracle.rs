@@ -240,7 +240,7 @@ impl Oracle {
         let mut plain = BTreeSet::new();
         let mut groups: BTreeMap<String, Vec<(u32, u32, u32)>> = BTreeMap::new();
         for (client, view) in self.clients.iter().filter(|(_, v)| v.alive) {
-            let Some(distance) = hops.get(view.node).copied().flatten() else { continue };
+            let Some(distance) = hops[view.node] else { continue };
             if *client == publisher && !view.echo {
                 continue;
             }

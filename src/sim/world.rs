@@ -502,7 +502,7 @@ impl World {
         }
         let closed = |fault: BridgeFault| Violation(format!("node {node} closed an honest bridge: {fault}"));
         for (stream, reader) in end.readers.iter_mut().enumerate() {
-            let Some(coming) = end.coming.get_mut(stream) else { continue };
+            let coming = &mut end.coming[stream];
             if reader.is_behind() {
                 let mut arrivals = Arrivals::default();
                 reader.catch_up(self.now, &mut arrivals).map_err(closed)?;

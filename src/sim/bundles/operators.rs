@@ -52,7 +52,7 @@ impl World {
 
     pub(super) fn allow_all(&mut self) {
         let missing = |edge: &Edge, side: usize| {
-            let set = edge.configured.get(side).cloned().unwrap_or_default();
+            let set = edge.configured[side].clone();
             (0..self.tenants.len()).filter(move |tenant| !set.contains(tenant)).map(move |tenant| (side, tenant))
         };
         let of =

@@ -130,11 +130,10 @@ impl Mesh {
     fn add_one(&mut self, number: u64, sid: u32) -> Result<(), Violation> {
         let Some((_, node, handle)) = self.sessions.first().cloned() else { return Ok(()) };
         let now = self.now;
-        if let Some(site) = self.sites.get_mut(node) {
-            site.subscribe(&handle, sid, number, now)?;
-            site.commit(now);
-            self.wires.write(site, node, now);
-        }
+        let site = &mut self.sites[node];
+        site.subscribe(&handle, sid, number, now)?;
+        site.commit(now);
+        self.wires.write(site, node, now);
         Ok(())
     }
 

@@ -103,7 +103,7 @@ impl Subscribers {
         let mut names = Vec::with_capacity(MATCHES);
         for _ in 0..MATCHES {
             let joined = if first { 0 } else { random.below(self.tenants.len()) };
-            let Some((tenant, filters, _)) = self.tenants.get(joined) else { continue };
+            let (tenant, filters, _) = &self.tenants[joined];
             let number = *tenant as u64 * *filters + random.below(usize::try_from(*filters).unwrap_or(0)) as u64;
             names.push((self.site.tenant(*tenant), hits.name(number)));
         }

@@ -101,7 +101,7 @@ impl Wires {
             let frames = link.outbox().with(link_state::Outbox::take);
             let any = !(writes.is_empty() && frames.is_empty());
             for write in writes {
-                let Some(stream) = to.coming.get_mut(write.stream) else { continue };
+                let stream = &mut to.coming[write.stream];
                 for mut part in write.parts {
                     from.wrote += part.len() as u64;
                     while part.len() > self.piece_bytes_max {

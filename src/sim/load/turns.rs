@@ -187,7 +187,7 @@ impl Run<'_, '_> {
     }
 
     fn commit(&mut self, broker: usize) {
-        let Some(site) = self.net.sites.get_mut(broker) else { return };
+        let site = &mut self.net.sites[broker];
         let now = self.net.now;
         (self.meter)(Kind::Commit, &mut || {
             site.commit(now);

@@ -52,7 +52,10 @@ impl World {
         let Some(view) = self.oracle.clients.get(&number).filter(|view| !view.superuser) else { return };
         let Some(client) = self.clients.get(&number).filter(|client| !client.inbox.is_empty()) else { return };
         let owner = self.plan.grantor(view.tenant);
-        let Some(id) = self.plan.tenants.get(owner).filter(|_| !self.calls.have_ended) else { return };
+        if self.calls.have_ended {
+            return;
+        }
+        let id = &self.plan.tenants[owner];
         let inbox = format!("{}{:x}", client.inbox, self.random.bits());
         let class = self.random.pick(&Class::ALL).copied().unwrap_or(Class::Live);
         let raw = self.random.pick(&["b.a", "b.b", "b.c.a"]).copied().unwrap_or_default();

@@ -177,7 +177,7 @@ impl World {
 
     /// Draws the delay of one transmission over an edge, in microseconds.
     pub(crate) fn delay(&mut self, edge: usize) -> u64 {
-        let steady = self.plan.edges.get(edge).map_or(0, |planned| planned.delay_micros);
+        let steady = self.plan.edges[edge].delay_micros;
         steady + self.random.between(50, 3_000) as u64
     }
 }
