@@ -149,7 +149,7 @@ pub(crate) struct Embedded {
     /// `None` until the first commit creates the files. A checkpoint holds this lock from its start to its end.
     database: Ranked<Option<Database>, { ranked::DATABASE }>,
     /// A commit holds this lock while it writes to a segment.
-    separating: Mutex<()>,
+    separating: Ranked<(), { ranked::SEPARATING }>,
     /// A commit holds this lock until its record is synced. Readers never take it.
     files: Ranked<Option<Files>, { ranked::FILES }>,
     /// State after the last commit, shared by all readers. A new read transaction would wait for a commit that enlarges the file.
@@ -158,7 +158,7 @@ pub(crate) struct Embedded {
     failure: Ranked<Option<StoreError>, { ranked::FAILURE }>,
     pub(crate) copies: Arc<PageCopies>,
     quarantine: Ranked<Quarantine, { ranked::QUARANTINE }>,
-    compactor: Mutex<Compactor>,
+    compactor: Ranked<Compactor, { ranked::COMPACTOR }>,
     /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
     incomplete: Mutex<Vec<(u64, u64)>>,
     /// Segments for which the database had no count at the last opening. They are never deleted.
@@ -181,12 +181,12 @@ impl Embedded {
             limits: Limits::DEFAULT,
             cache_bytes: STORE_CACHE_BYTES,
             database: Ranked::default(),
-            separating: Mutex::default(),
+            separating: Ranked::default(),
             files: Ranked::default(),
             view: Ranked::default(),
             failure: Ranked::new(Some(StoreError::NotOpen)),
             quarantine: Ranked::default(),
-            compactor: Mutex::default(),
+            compactor: Ranked::default(),
             incomplete: Mutex::default(),
             unknown: Mutex::default(),
             had_files: AtomicBool::new(false),

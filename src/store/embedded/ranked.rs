@@ -7,11 +7,13 @@ use std::ops::{Deref, DerefMut};
 
 use parking_lot::{Mutex, MutexGuard};
 
-pub(super) const DATABASE: u8 = 0;
-pub(super) const FILES: u8 = 1;
-pub(super) const FAILURE: u8 = 2;
-pub(super) const VIEW: u8 = 3;
-pub(super) const QUARANTINE: u8 = 4;
+pub(super) const COMPACTOR: u8 = 0;
+pub(super) const SEPARATING: u8 = 1;
+pub(super) const DATABASE: u8 = 2;
+pub(super) const FILES: u8 = 3;
+pub(super) const FAILURE: u8 = 4;
+pub(super) const VIEW: u8 = 5;
+pub(super) const QUARANTINE: u8 = 6;
 
 thread_local! {
     /// A bit for the rank of each lock that this thread holds.
