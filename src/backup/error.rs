@@ -1,4 +1,6 @@
 //! The error of a backup or a restore, and the next step after it.
+//!
+//! Both share one type, because they read the same files, and their only caller just prints the text and the hint.
 
 use std::error::Error;
 use std::io;

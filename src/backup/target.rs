@@ -34,7 +34,7 @@ const INCARNATION: &str = "incarnation";
 
 /// State of the directory before a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum DirectoryState {
     Empty,
     /// A restore of the same backup was interrupted.
     Begun,
@@ -43,17 +43,17 @@ pub(crate) enum Progress {
 }
 
 /// Returns the state of the directory. Refuses one in which the restore would replace anything.
-pub(crate) fn examine(dir: &Path, contents: &Contents, layout: &Layout<'_>) -> Result<Progress> {
+pub(crate) fn examine(dir: &Path, contents: &Contents, layout: &Layout<'_>) -> Result<DirectoryState> {
     if dir.join(RESTORING).exists() {
         if has_bytes(&dir.join(RESTORING), marker(contents).as_bytes()) {
-            return Ok(Progress::Begun);
+            return Ok(DirectoryState::Begun);
         }
         return Err(BackupError::OtherRestore(dir.to_owned()));
     }
     let incarnation = contents.file(&Location::State(INCARNATION.into()));
     let has_not_started = incarnation.is_some_and(|file| has_bytes(&dir.join(INCARNATION), &file.bytes));
     if has_not_started && has_bytes(&dir.join(RESTORED), marker(contents).as_bytes()) {
-        return Ok(Progress::Finished);
+        return Ok(DirectoryState::Finished);
     }
     let files = layout.files.iter().map(|(path, file)| (path, &*file.bytes));
     let mut files = [(&layout.config_file, layout.config.as_bytes())].into_iter().chain(files);
@@ -66,7 +66,7 @@ pub(crate) fn examine(dir: &Path, contents: &Contents, layout: &Layout<'_>) -> R
     if needs_key && layout.master_key.parent() != Some(dir) {
         return Err(BackupError::NoMasterKey(layout.master_key.clone()));
     }
-    Ok(Progress::Empty)
+    Ok(DirectoryState::Empty)
 }
 
 /// Returns the error for a directory that is in use.
@@ -109,7 +109,7 @@ impl<'a> Target<'a> {
         layout: &'a Layout<'a>,
         create: &dyn Fn() -> Result<()>,
     ) -> Result<Option<Self>> {
-        if examine(dir, contents, layout)? == Progress::Finished {
+        if examine(dir, contents, layout)? == DirectoryState::Finished {
             return Ok(None);
         }
         let is_new_directory = !dir.exists();
@@ -118,9 +118,9 @@ impl<'a> Target<'a> {
         let lock = lock.map_err(|error| BackupError::Lock(error.into()))?;
         // Another restore may have run meanwhile.
         let earlier = match examine(dir, contents, layout)? {
-            Progress::Finished => return Ok(None),
-            Progress::Begun => None,
-            Progress::Empty => Some(names_in(dir)?),
+            DirectoryState::Finished => return Ok(None),
+            DirectoryState::Begun => None,
+            DirectoryState::Empty => Some(names_in(dir)?),
         };
         let marked =
             as_owner(dir, || Ok(glocal_files::replace(&dir.join(RESTORING), marker(contents).as_bytes(), SECRET)?));

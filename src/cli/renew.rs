@@ -33,8 +33,8 @@ A certificate is due after two thirds of its lifetime, and can be renewed until 
 end. Key and names stay.
 After 'glocal fabric rekey', it is renewed early, and root.pem follows the fabric's root.
 A context from 'glocal join' also gets the current brokers of its region.
-Brokers and other commands renew by themselves. The package has a timer: systemctl enable --now
-glocal-renew@USER.timer
+Brokers and other commands renew by themselves. The package has a timer:
+  systemctl enable --now glocal-renew@USER.timer
 
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 

@@ -14,8 +14,8 @@
 //! The methods of `Keeper` are in the folders of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
 //! `operation`, `publishing::publish`, `gate`, `publishing::messages`, and then `pull`, `deliver` and `acknowledge` in `consuming`.
 //!
-//! `consuming`, `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the keeper. Except for `sessions`,
-//! this file also lists all fields and methods of the keeper that its type can reach.
+//! `consuming`, `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the keeper. In `consuming` and `copies`,
+//! `host` also lists all fields and methods of the keeper that the type can reach.
 //!
 //! | topic | modules |
 //! | --- | --- |

@@ -28,8 +28,8 @@ Examples:
 Only members take the tenant's clients, and its home must be one of them. Switching on or off
 interrupts the tenant briefly.
 The exit code is 1 unless every broker of the tenant has confirmed the change.
-With copied files, set 'sealed_at' in the plan, and use 'glocal fabric apply --out DIR [--rotate
-TENANT]'.";
+With copied files, set 'sealed_at' in the plan, and use:
+  glocal fabric apply --out DIR [--rotate TENANT]";
 
 /// Arguments of `glocal fabric seal`.
 #[derive(Debug, clap::Args)]

@@ -239,7 +239,7 @@ impl Copies<'_> {
         let reply = format!("{}-0-{}", id.0, offer.number);
         answers.push(Answer { reply, ..Answer::new(target, payload) });
         offer.tries = offer.tries.saturating_add(1);
-        Some(Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(offer.tries.min(8)))
+        Some(Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(offer.tries))
     }
 
     /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.

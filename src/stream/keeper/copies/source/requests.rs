@@ -191,7 +191,7 @@ impl Copies<'_> {
             _ if source.run().is_some_and(Run::is_metered) => METERED_REFUSAL_MS_MAX,
             _ => COPY_IDLE_MS,
         };
-        let pause_ms = Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(source.refusals.min(8));
+        let pause_ms = Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(source.refusals);
         source.refusals = source.refusals.saturating_add(1);
         source.fault = Some(fault);
         self.save_lag(id);

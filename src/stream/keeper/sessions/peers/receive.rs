@@ -147,7 +147,8 @@ impl Sessions {
         let asks_at = keeper.now.plus_millis(receiving.pause_ms);
         receiving.asks_at = Some(asks_at);
         receiving.is_resting = false;
-        receiving.pause_ms = Backoff { first: 0, longest: MQTT_PEER_IDLE_MS_MAX }.after(receiving.pause_ms);
+        receiving.pause_ms =
+            Backoff { first: COPY_PAUSE_MS_MIN, longest: MQTT_PEER_IDLE_MS_MAX }.after(receiving.pause_ms);
         self.timers.wake(number, asks_at);
     }
 
