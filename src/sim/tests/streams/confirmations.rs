@@ -27,7 +27,11 @@ fn read(stores: &mut Stores, number: u64) {
 }
 
 fn stored_messages(stores: &Stores) -> usize {
-    stores.worlds[PLANT].rows.keys().filter(|(_, key)| key.kind == Kind::Message).count()
+    messages_at(stores, PLANT)
+}
+
+fn messages_at(stores: &Stores, store: usize) -> usize {
+    stores.worlds[store].rows.keys().filter(|(_, key)| key.kind == Kind::Message).count()
 }
 
 #[test]
@@ -108,4 +112,23 @@ fn a_deferred_confirmation_does_not_lengthen_the_time_of_an_unsynced_acknowledge
     world.send(TENANT, &job.answer.reply, "", "+ACK");
     world.pass(90);
     assert_eq!(stored_messages(&stores), 1, "only the reading stays");
+}
+
+#[test]
+fn the_mirror_of_a_bucket_learns_of_a_deletion_only_when_it_is_stored() {
+    let mut stores = Stores::new(1);
+    let origin = json!({ "name": "KV_c", "external": { "api": "$JS.plant.API" } });
+    stores.create(PLANT, &json!({ "name": "KV_c", "subjects": ["s"], "retention": "interest" }));
+    stores.create(HOME, &json!({ "name": "KV_c", "mirror": origin }));
+    stores.pass(20_000);
+    stores.send(PLANT, "s", "", "1 ");
+
+    // The numbers of messages on the disks of the plant and the home, after each change.
+    let mut history = vec![[0, 0]];
+    for _ in 0..10_000 {
+        stores.pass(1);
+        history.push([PLANT, HOME].map(|store| messages_at(&stores, store)));
+    }
+    history.dedup();
+    assert_eq!(history, [[0, 0], [1, 0], [1, 1], [0, 1], [0, 0]]);
 }
