@@ -214,6 +214,21 @@ fn idle_copies_on_a_calm_edge_ask_rarely_and_get_each_message_at_once() {
 }
 
 #[test]
+fn a_copy_on_a_calm_edge_confirms_each_message_at_once() {
+    let mut stores = stores_at(Pace::Calm);
+    for pause_ms in [1_000, 40_000, 1_000, 10_000, 10_000, 10_000, 10_000] {
+        stores.pass(pause_ms);
+        stores.publish(PLANT, "r.a", "1");
+        stores.pass(20);
+        assert_eq!(
+            stores.ask(PLANT, "CONSUMER.LIST.R", &json!({}))["consumers"][0]["num_pending"],
+            0,
+            "after {pause_ms} ms"
+        );
+    }
+}
+
+#[test]
 fn a_copy_on_a_calm_edge_learns_of_a_lost_run_and_of_a_silent_origin() {
     let mut stores = stores_at(Pace::Calm);
     stores.homes[HOME].keeper.lose_origin(BrokerIndex(5));
