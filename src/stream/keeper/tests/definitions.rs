@@ -172,6 +172,34 @@ fn a_site_deletes_only_what_the_home_has_and_never_fills_up_with_its_link() {
 }
 
 #[test]
+fn a_log_with_a_limit_at_its_site_keeps_half_of_it_free_for_a_cut() {
+    let word = "w".repeat(950);
+    for own_limit in [json!({ "max_msgs": 10 }), json!({ "max_bytes": 10_500 })] {
+        let mut stores = defined(true);
+        let publish = |stores: &mut Stores, count: usize| {
+            let mut is_stored = || {
+                stores.pass(100);
+                stores.send(PLANT, "r.x", "", &word)["seq"].as_u64() > Some(0)
+            };
+            (0..count).filter(|_| is_stored()).count()
+        };
+        assert_eq!(publish(&mut stores, 10), 10);
+        stores.pass(100);
+        let config = stores.info(PLANT, "R")["config"].take();
+        stores.update(PLANT, "R", merged_with(config, own_limit));
+        assert_eq!(publish(&mut stores, 30), 30);
+        stores.pass(100);
+
+        stores.cut = Some(PLANT);
+        assert_eq!(publish(&mut stores, 30), 5);
+        stores.cut = None;
+        stores.homes[HOME].keeper.set_reachable(site(PLANT).as_ref(), true);
+        stores.pass(3000);
+        assert_eq!(stores.stored(HOME, "R").len(), 45);
+    }
+}
+
+#[test]
 fn a_bucket_gets_a_mirror_at_each_site() {
     let mut stores = Stores::new(false);
     let bucket = |history| json!({ "subjects": ["$KV.c.>"], "max_msgs_per_subject": history, "metadata": { "glocal.at_sites": "true" } });

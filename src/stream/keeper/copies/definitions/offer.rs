@@ -79,7 +79,7 @@ impl Copies<'_> {
             return Ok(());
         }
         if !is_at_home {
-            self.note_confirmed();
+            self.note_confirmed(id);
             return Ok(());
         }
         let is_repeated = old == Some(&row.config);
@@ -114,8 +114,8 @@ impl Copies<'_> {
     pub(in crate::keeper) fn plan_definitions(&mut self) {
         for id in self.catalog().marked.clone() {
             self.plan_offers(id);
+            self.note_confirmed(id);
         }
-        self.note_confirmed();
     }
 
     /// Offers a stream's definition to each site, or ends its offers if it has none.

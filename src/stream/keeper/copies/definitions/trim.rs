@@ -1,9 +1,10 @@
-//! Keeps a site from filling up. Above half of its quota or of its disk, it deletes the oldest messages of its marked logs that the home has
-//! confirmed. The other half is for a cut.
+//! Keeps a site from filling up. Above half of its quota, of its disk or of a log's own limit, it deletes the oldest messages of its
+//! marked logs that the home has confirmed. The other half is for a cut.
 
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
+use crate::config::{Discard, limit};
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::copies::host::Copies;
 use crate::keeper::state::catalog::Catalog;
@@ -11,9 +12,12 @@ use crate::keeper::{Owner, Progress, StepError, StreamId};
 use crate::protocol::Mode;
 
 impl Copies<'_> {
-    /// Notes that the home may have further messages of a marked log.
-    pub(in crate::keeper::copies) fn note_confirmed(&mut self) {
+    /// Notes that the home may have further messages of a stream, or that its limits may have changed.
+    pub(in crate::keeper::copies) fn note_confirmed(&mut self, id: StreamId) {
         self.definitions_mut().may_trim = self.site().is_some() && !self.catalog().marked.is_empty();
+        if self.site().is_some() && self.is_half_full(id) {
+            self.wake(Owner::Definitions, self.now());
+        }
     }
 
     /// Begins to delete if a step has made the site short of room.
@@ -27,13 +31,22 @@ impl Copies<'_> {
         self.is_full() || self.used_bytes() > self.capacity_bytes() / 2
     }
 
+    /// Returns true if a marked log refuses messages at a limit of its own, and has used more than half of it.
+    fn is_half_full(&self, id: StreamId) -> bool {
+        let Ok(stream) = self.catalog().stream(id) else { return false };
+        let config = &stream.row.config;
+        let exceeds_half = |used: u64, max: i64| limit(max).is_some_and(|max| used > max / 2);
+        let is_half_full = exceeds_half(stream.limited_bytes(), config.max_bytes)
+            || exceeds_half(stream.limited_messages(), config.max_msgs);
+        is_half_full && config.discard == Discard::New && self.catalog().marked.contains(&id)
+    }
+
     /// Deletes the oldest message that the home has.
     pub(super) fn trim_copied(&mut self) -> Result<Progress<Option<Time>>, StepError> {
-        if !self.is_short_of_room() {
-            return Ok(Progress::Done(None));
-        }
         self.visit(4 * self.catalog().marked.len());
-        let candidates = self.catalog().marked.iter().filter_map(|id| {
+        let is_short = self.is_short_of_room();
+        let crowded = self.catalog().marked.iter().filter(|id| is_short || self.is_half_full(**id));
+        let candidates = crowded.filter_map(|id| {
             let stream = self.catalog().stream(*id).ok().filter(|stream| stream.limited_messages() > 0)?;
             let confirmed = self.catalog().collector_of(*id)?.position.looked;
             (stream.state.first.max(stream.spared.end) <= confirmed).then_some((stream.state.first_ns, *id, confirmed))
@@ -41,7 +54,7 @@ impl Copies<'_> {
         let mut candidates: Vec<_> = candidates.collect();
         candidates.sort_unstable();
         // A damaged row must not keep this work awake.
-        self.definitions_mut().may_trim = false;
+        self.definitions_mut().may_trim &= !is_short;
         for (_, id, confirmed) in candidates {
             if self.oldest_limited(id)?.seq <= confirmed {
                 self.trim(id)?;

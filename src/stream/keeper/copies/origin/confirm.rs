@@ -177,7 +177,7 @@ impl Copies<'_> {
     }
 
     fn pass_confirmed(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
-        self.note_confirmed();
+        self.note_confirmed(id.stream);
         let stream = self.catalog().stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
         let last = stream.state.last.min(confirmed);
