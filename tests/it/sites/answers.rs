@@ -28,9 +28,10 @@ async fn a_site_that_is_full_or_cut_off_is_never_current() {
         async move { north.merge(&request, json!({ "max_bytes": bytes })).await.unwrap() }
     };
     limit("readings", 1000).await;
-    let reading = format!("stream put readings.oven {}", "x".repeat(600));
-    site.ok(&reading).await;
-    site.fails(&reading, "maximum bytes").await;
+    let reading = |bytes| format!("stream put readings.oven {}", "x".repeat(bytes));
+    // Below half of the limit, the site keeps a message that the home has.
+    site.ok(&reading(300)).await;
+    site.fails(&reading(750), "maximum bytes").await;
     shows(hq, "stream info readings", "/sources/0/state", json!("current")).await;
     let table = hq.ok("stream info readings").await;
     assert!(["north", "readings@north"].iter().all(|first| row(&table, first).contains("\trefusing\t")), "{table}");
