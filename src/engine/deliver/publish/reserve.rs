@@ -59,8 +59,8 @@ pub(super) fn in_windows(
     if outgoing.room(needing_room.clone(), message.stored_bytes(), &flow.budget) {
         return Ok(());
     }
-    // A publish that has begun keeps its targets. The window of one that is cut off since then empties only when its copies are given
-    // up, so each waiting publish would fill it again for the next one. They all join it now, and are given up together.
+    // A publish that has begun keeps its targets, even one that is now cut off. That target's window empties only when its copies are
+    // given up, and the next waiting publish would then fill it again. So no publish waits for this window.
     let table = message.tenant.table();
     let is_cut_off = |broker: BrokerIndex| takes_copies(chosen_with, broker) && !takes_copies(table.routes(), broker);
     if outgoing.room(needing_room.filter(|broker| !is_cut_off(*broker)), message.stored_bytes(), &flow.budget) {

@@ -1,5 +1,5 @@
-//! Keeps a site from filling up. Above half of its quota, of its disk or of a log's own limit, it deletes the oldest messages of its
-//! marked logs that the home has confirmed. The other half is for a cut.
+//! Keeps a site from filling up. When it is half full, it deletes the oldest messages of its marked logs that the home has confirmed.
+//! The other half is for a cut. That holds for its quota, for its disk, and for each log with a limit of its own.
 
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;

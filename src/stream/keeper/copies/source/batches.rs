@@ -372,7 +372,7 @@ impl Copies<'_> {
         let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
         run.repeats_at = now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
         let has_moved = source.row.position.as_ref() != Some(&batch.position);
-        // The position has moved with each message already.
+        // Storing a message moves the position, so `has_moved` is false for a batch that ends with one.
         let has_news = has_moved || !batch.messages.is_empty() || batch.lag > 0;
         let rests = source.run_mut().is_some_and(|run| run.rests_after(has_news, now));
         source.lag = batch.lag;
