@@ -84,6 +84,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              the dry run of a tenant's file is its apply, for 500 pairs of files;
              copies and MQTT sessions keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
              all unit tests with the full number of random cases
+  rates      over simulated links of 64 kbit/s to 1 Gbit/s, no message crosses an edge twice, each tenant gets its share, goodput
+             recovers, and local traffic is not delayed, for 2,000 seeds (20 min)
   http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
              64 MiB of memory, and stalled clients lose their connections (run/tests/http_test.sh --long; needs 3 GiB in TMPDIR)
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
@@ -111,7 +113,7 @@ END
 }
 
 PARTS=(release clients upgrade failover links cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
-    migrate timing modes tunnels matrix interference models http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+    migrate timing modes tunnels matrix interference models rates http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -426,6 +428,9 @@ part_models() {
         GLOCAL_LEASE_SEEDS=5000 cargo test -p glocal-store --lib lease &&
         GLOCAL_LOG_MESSAGES=1000000 PROPTEST_CASES=10000 cargo test -p glocal-stream --lib
 }
+
+# shellcheck disable=SC2329
+part_rates() { GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib slow_paths -- --nocapture; }
 
 # shellcheck disable=SC2329
 part_hundred() { prepare jq ip namespaces mosquitto && MESH_BIN=$MESH_BIN run/bench/hundred.sh; }

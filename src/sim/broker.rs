@@ -71,6 +71,9 @@ impl Broker {
             edge.set_metric(*planned.metrics.get(planned.ends.iter().position(|end| *end == node)?)?);
         }
         let (shared, driver) = fabric::start(&head, name, incarnation, &tenants, own, &plan.lanes())?;
+        for link in shared.links().iter() {
+            link.inbox().with(|lanes| lanes.agree(&tenants, Time::default()));
+        }
         let todo = VecDeque::new();
         let held = Vec::new();
         let follow = Time::default();

@@ -48,6 +48,8 @@ pub(crate) struct Client {
     pub(crate) unreached: Option<BTreeMap<u64, Vec<Unreached>>>,
     /// Expected refusals: access and number.
     pub(crate) refusals: BTreeSet<(u8, u64)>,
+    /// Publishes that were refused as `congested`. `None` if the client sends too little for that.
+    pub(crate) congested: Option<BTreeSet<u64>>,
     /// Subscriptions without a confirmation.
     pub(crate) unconfirmed: BTreeSet<u32>,
     /// Requests for which the broker reported no responders.
@@ -60,7 +62,8 @@ pub(crate) struct Client {
     /// Requests: number and message.
     pub(crate) requests: Vec<(u64, MessageId)>,
     next_sid: u32,
-    next_seq: u64,
+    /// Number of the next publish.
+    pub(crate) next_seq: u64,
     counts: [u32; 4],
 }
 
@@ -105,6 +108,7 @@ impl Client {
             acks: BTreeSet::new(),
             unreached: hears_of_cuts.then(BTreeMap::new),
             refusals: BTreeSet::new(),
+            congested: None,
             unconfirmed: BTreeSet::new(),
             unanswered: BTreeSet::new(),
             unread: VecDeque::new(),
@@ -257,5 +261,7 @@ fn identify(payload: &[u8]) -> Option<MessageId> {
     let (class, rest) = rest.split_first()?;
     let (count, rest) = rest.split_first_chunk::<4>()?;
     let id = (u32::from_le_bytes(*publisher), *class, u32::from_le_bytes(*count));
-    (mark == MARK && rest.iter().all(|byte| *byte == fill(id))).then_some(id)
+    // A comparison of slices is fast even without optimisation. All bytes are equal if a shift by one changes nothing.
+    let is_filled = rest.split_first().is_none_or(|(first, others)| *first == fill(id) && rest.starts_with(others));
+    (mark == MARK && is_filled).then_some(id)
 }

@@ -45,8 +45,9 @@ impl World {
         }
         for frame in link.outbox().with(link_state::Outbox::take) {
             self.stats.wire_bytes += frame.len() as u64;
+            let sending = self.bandwidths[edge][side].as_mut().map_or(0, |link| link.send(frame.len(), self.now));
             if !broken {
-                enqueue(&mut other.control, self.now, delay, frame);
+                enqueue(&mut other.control, self.now, sending + delay, frame);
             }
         }
     }

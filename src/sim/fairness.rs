@@ -18,7 +18,7 @@ const FLOOD_MESSAGES: usize = 40;
 /// Clients 1 and 2 of the two tenants publish at one broker; clients 3 and 4 subscribe at the other. Returns the longest delay
 /// of a message of the second tenant, and the duration of the flood, in microseconds.
 fn flood(seed: u64) -> [u64; 2] {
-    let mut world = World::of(Plan::pair(), Random::new(seed)).unwrap();
+    let mut world = World::of(Plan::fixed(&[[0, 1]], &[1, 1]), Random::new(seed)).unwrap();
     world.dial(0);
     for (node, tenant) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         world.connect_to(node, tenant, false);

@@ -11,6 +11,7 @@
 )]
 
 mod act;
+mod bandwidth;
 mod bridge;
 mod broker;
 pub mod bundles;

@@ -59,6 +59,9 @@ pub(crate) struct Plan {
     pub(crate) edges: Vec<PlannedEdge>,
     /// Tenants by number. The last one belongs to the superusers.
     pub(crate) tenants: Vec<TenantId>,
+    /// Weights of the first tenants. The others have the default weight.
+    pub(crate) weights: Vec<u32>,
+    payload_bytes_max: u32,
     /// Maximum size of a lane of an edge in bytes. Small lanes overflow.
     pub(crate) lane_bytes_max: usize,
     /// True if there are superusers.
@@ -75,11 +78,7 @@ impl Plan {
     /// Draws a plan.
     pub(crate) fn draw(random: &mut Random) -> Self {
         let node_count = random.between(2, 7);
-        let tenants: Vec<TenantId> = (0..random.between(2, 4))
-            .map(|i| format!("tenant{i}"))
-            .chain(["root".to_owned()])
-            .filter_map(|id| TenantId::parse(&id).ok())
-            .collect();
+        let tenants = tenant_ids(random.between(2, 4));
         let ends = graph::draw(random, node_count);
         let far = random.chance(20);
         let narrowed = random.chance(50);
@@ -96,12 +95,14 @@ impl Plan {
                 PlannedEdge { name: format!("e{number}"), ends, bundle, configured, metrics, delay_micros }
             })
             .collect();
-        let nodes = (0..node_count).filter_map(|i| NodeId::parse(&format!("r{i}/n{i}")).ok()).collect();
+        let nodes = node_ids(node_count);
         let tight = random.chance(25);
         let mut plan = Self {
             nodes,
             edges,
             tenants,
+            weights: Vec::new(),
+            payload_bytes_max: 256 * 1024,
             lane_bytes_max: if tight { random.between(2_000, 30_000) } else { EDGE_LANE_BYTES_MAX },
             superusers: random.chance(40),
             faults: random.chance(60),
@@ -112,18 +113,25 @@ impl Plan {
         plan
     }
 
-    /// Returns a plan with two brokers and one edge that carries two tenants, without faults.
+    /// Returns a plan without faults, with one tenant for each weight. All edges carry these tenants.
     #[cfg(test)]
-    pub(crate) fn pair() -> Self {
-        let [bundle, a, b] = [(); 3].map(|()| Tenants::from([0, 1]));
-        let name = "e1".to_owned();
-        let ends = [0, 1];
-        let configured = [a, b];
-        let edge = PlannedEdge { name, ends, bundle, configured, metrics: [0; 2], delay_micros: 0 };
+    pub(crate) fn fixed(edges: &[graph::Ends], weights: &[u32]) -> Self {
+        let all = || (0..weights.len()).collect::<Tenants>();
+        let edge = |(number, ends): (usize, &graph::Ends)| PlannedEdge {
+            name: format!("e{number}"),
+            ends: *ends,
+            bundle: all(),
+            configured: [all(), all()],
+            metrics: [0; 2],
+            delay_micros: 0,
+        };
+        let last_node = edges.iter().flatten().copied().max().unwrap_or(0);
         let mut plan = Self {
-            nodes: ["r0/n0", "r1/n1"].iter().filter_map(|name| NodeId::parse(name).ok()).collect(),
-            edges: vec![edge],
-            tenants: ["tenant0", "tenant1", "root"].iter().filter_map(|id| TenantId::parse(id).ok()).collect(),
+            nodes: node_ids(last_node + 1),
+            edges: edges.iter().enumerate().map(edge).collect(),
+            tenants: tenant_ids(weights.len()),
+            weights: weights.to_vec(),
+            payload_bytes_max: glocal_core::limits::MAX_PAYLOAD_BYTES_DEFAULT,
             lane_bytes_max: EDGE_LANE_BYTES_MAX,
             superusers: false,
             faults: false,
@@ -164,7 +172,7 @@ impl Plan {
     pub(crate) fn head(&self) -> Option<Head> {
         let edge = |edge: &PlannedEdge| Some((Label::parse(&edge.name).ok()?, edge.ends));
         let mut head = fabric::head("sim", &self.nodes, self.edges.iter().filter_map(edge))?;
-        head.max_payload_bytes = 256 * 1024;
+        head.max_payload_bytes = self.payload_bytes_max;
         Some(head)
     }
 
@@ -172,6 +180,7 @@ impl Plan {
     pub(crate) fn sections(&self) -> Vec<Arc<Section>> {
         let section = |(number, id): (usize, &TenantId)| {
             let mut section = Section::new(id.clone(), [0; 32]);
+            section.weight = self.weights.get(number).copied().unwrap_or(section.weight);
             let carrying = self.edges.iter().filter(|e| e.bundle.contains(&number));
             section.edges = carrying.filter_map(|e| Label::parse(&e.name).ok()).collect();
             section.grants.extend(self.grantee(number).and_then(grants).into_iter().flatten());
@@ -194,6 +203,16 @@ impl Plan {
         let carrying = self.edges.iter().filter(|edge| edge.effective().contains(&tenant));
         graph::ways(self.nodes.len(), from, carrying.map(|edge| (edge.ends, edge.cost())))
     }
+}
+
+fn node_ids(count: usize) -> Vec<NodeId> {
+    (0..count).filter_map(|i| NodeId::parse(&format!("r{i}/n{i}")).ok()).collect()
+}
+
+/// Returns the ids of `count` tenants, followed by that of the superusers' tenant.
+fn tenant_ids(count: usize) -> Vec<TenantId> {
+    let names = (0..count).map(|i| format!("tenant{i}")).chain(["root".to_owned()]);
+    names.filter_map(|id| TenantId::parse(&id).ok()).collect()
 }
 
 /// Returns the grants for `tenant` to publish to `c.>`, and to send requests to `b.>`.

@@ -72,6 +72,12 @@ impl Trace {
         }
     }
 
+    /// Adds the length of a chunk and its beginning. Hashing whole payloads would take most of a run's time.
+    pub fn chunk(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.bytes(bytes.get(..64).unwrap_or(bytes));
+    }
+
     /// Returns the hash.
     pub const fn hash(&self) -> u64 {
         self.0

@@ -33,7 +33,7 @@ pub struct Report {
 pub fn run(seed: u64, steps: usize, earlier: Stats) -> Result<Report, Violation> {
     let mut world = World::new(seed)?;
     world.stats = earlier;
-    live(&mut world, steps)
+    live(&mut world, seed, steps)
 }
 
 /// Runs one seed and returns a log of its events.
@@ -54,16 +54,17 @@ pub fn run_logged(seed: u64, steps: usize) -> (Vec<String>, Result<Report, Viola
     )];
     story.extend(plan.edges.iter().map(|e| format!("edge {} {:?} carries {:?}", e.name, e.ends, e.effective())));
     world.story = Some(story);
-    let result = live(&mut world, steps);
+    let result = live(&mut world, seed, steps);
     (world.story.unwrap_or_default(), result)
 }
 
-fn live(world: &mut World, steps: usize) -> Result<Report, Violation> {
+fn live(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation> {
     for edge in 0..world.bridges.len() {
         world.dial(edge);
     }
     for storm in 1..=STORMS {
         world.draw_pace();
+        world.draw_rates(seed);
         for _ in 0..steps {
             world.act()?;
             world.pump(false)?;

@@ -1,14 +1,17 @@
 //! Parses and checks the bytes that one simulated broker sends to another, like a wiretap.
 //!
 //! It shares no code with the engine, so that a bug in the engine is not repeated here. It checks that every *lane* (the flow of one
-//! tenant and class) belongs to a tenant that may cross, and counts the complete messages.
+//! tenant and class) belongs to a tenant that may cross, and counts the complete messages and the retransmissions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plan::Tenants;
 
 /// Number of messages by (tenant, class).
 pub(crate) type Counts = BTreeMap<(usize, u8), u64>;
+
+/// Types of the extensions that name a message's origin, its incarnation and its sender.
+const SOURCE_EXTENSIONS: [u8; 3] = [2, 3, 5];
 
 /// Error in the bytes on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +43,10 @@ pub(crate) struct Tap {
     pub(crate) messages: Counts,
     /// Number of complete control frames about presence and edge exclusions.
     pub(crate) records: u64,
+    /// Lane and identity of every message so far.
+    seen: BTreeSet<(u32, Vec<u8>)>,
+    /// Size of the frames whose message had crossed before.
+    pub(crate) repeated_bytes: usize,
 }
 
 impl Tap {
@@ -53,6 +60,8 @@ impl Tap {
             newest: vec![0; streams],
             messages: Counts::new(),
             records: 0,
+            seen: BTreeSet::new(),
+            repeated_bytes: 0,
         }
     }
 
@@ -95,16 +104,23 @@ impl Tap {
         let mut rest = state.partial.as_slice();
         while let Some((&[a, b, c, d, kind], _)) = rest.split_first_chunk::<5>() {
             let len = u32::from_le_bytes([a, b, c, d]) as usize + 4;
-            let Some((_, after)) = rest.split_at_checked(len) else { break };
+            let Some((frame, after)) = rest.split_at_checked(len) else { break };
             match kind {
-                0x42 => *self.messages.entry((state.tenant, state.class)).or_default() += 1,
+                0x42 => {
+                    *self.messages.entry((state.tenant, state.class)).or_default() += 1;
+                    if identity(frame).is_some_and(|identity| !self.seen.insert((lane, identity))) {
+                        self.repeated_bytes += len;
+                    }
+                }
                 0x38 | 0x39 | 0x3c | 0x3d => self.records += 1,
                 0x18 | 0x19 | 0x1d | 0x1e => {}
                 _ => return Err(WireFault::Broken("a kind that no lane has")),
             }
             rest = after;
         }
-        state.partial = rest.to_vec();
+        if rest.len() < state.partial.len() {
+            state.partial = rest.to_vec();
+        }
         Ok(())
     }
 
@@ -130,4 +146,22 @@ impl Tap {
     pub(crate) fn lanes(&self) -> usize {
         self.lanes.len()
     }
+}
+
+/// Returns the fields of a data frame that all copies of one message share: its sequence number and its source. They
+/// are readable in a sealed frame, too.
+fn identity(frame: &[u8]) -> Option<Vec<u8>> {
+    let (&[_, _, _, _, _, flags, .., e0, e1], rest) = frame.split_first_chunk::<16>()?;
+    let (seq, rest) = rest.split_first_chunk::<8>().filter(|_| flags & 1 != 0)?;
+    let ttl_bytes = if flags & 2 == 0 { 0 } else { 4 };
+    let mut extensions = rest.get(ttl_bytes..ttl_bytes + usize::from(u16::from_le_bytes([e0, e1])))?;
+    let mut identity = seq.to_vec();
+    while let Some((&[kind, l0, l1], rest)) = extensions.split_first_chunk::<3>() {
+        let (value, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes([l0, l1])))?;
+        if SOURCE_EXTENSIONS.contains(&kind) {
+            identity.extend_from_slice(value);
+        }
+        extensions = rest;
+    }
+    Some(identity)
 }

@@ -7,6 +7,7 @@ use crate::stats::Stats;
 mod cell;
 mod cuts;
 mod sealed;
+mod slow_paths;
 mod streams;
 
 /// Runs seeds. On a violation, panics with the seed and the command that replays it.

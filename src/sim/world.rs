@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::deny::Deny;
 use glocal_core::mesh::topology::{LinkError, LinkMessage};
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::sched::Drops;
@@ -21,6 +22,7 @@ use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::native::take_replies;
 
+use crate::bandwidth::Bandwidth;
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};
 use crate::client::{Client, Got, Publish};
@@ -53,6 +55,8 @@ pub(crate) struct World {
     pub(crate) incarnations: Vec<u64>,
     /// Bridges by edge; `None` if the edge has none.
     pub(crate) bridges: Vec<Option<Bridge>>,
+    /// For each edge, the bandwidth from its first and from its second end; `None` if it has no limit.
+    pub(crate) bandwidths: Vec<[Option<Bandwidth>; 2]>,
     /// Connected clients.
     pub(crate) clients: BTreeMap<u32, Client>,
     /// Counters of every incarnation of every broker.
@@ -98,6 +102,7 @@ impl World {
             brokers: Vec::new(),
             incarnations: vec![0; plan.nodes.len()],
             bridges: plan.edges.iter().map(|_| None).collect(),
+            bandwidths: vec![[None; 2]; plan.edges.len()],
             clients: BTreeMap::new(),
             counters: Vec::new(),
             links: Vec::new(),
@@ -242,6 +247,9 @@ impl World {
             }
             Got::Control(Control::Subscribed(body)) => client.unconfirmed.remove(&body.sid),
             Got::Control(Control::Ack(body)) => client.acks.remove(&body.seq),
+            Got::Control(Control::Denied(body)) if body.code == Deny::Congested.code() => {
+                client.acks.remove(&body.id) && client.congested.as_mut().is_some_and(|refused| refused.insert(body.id))
+            }
             Got::Control(Control::Denied(body)) => client.refusals.remove(&(body.access, body.id)),
             Got::Control(Control::NoResponders(body)) => client.unanswered.insert(body.seq),
             Got::Control(Control::Unreached(body)) => {
@@ -471,8 +479,16 @@ impl World {
     }
 
     fn write(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
-        let most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
-        let delay = self.delay(edge);
+        let mut most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
+        let mut delay = self.delay(edge);
+        let bandwidth = &mut self.bandwidths[edge][side];
+        if let Some(bandwidth) = bandwidth {
+            most = most.min(bandwidth.begin_round(self.now));
+            // In a stall, the send window stays full.
+            if most == 0 || self.active_faults.is_dark(edge, 1 - side) {
+                return Ok(());
+            }
+        }
         let node = self.plan.edges[edge].ends[side];
         let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
@@ -481,9 +497,21 @@ impl World {
         if !matches!(end.stage, Stage::Up | Stage::Losing(_)) || end.readers.is_empty() {
             return Ok(());
         }
-        let mut writes = link.inbox().with(|lanes| end.writer.fill(&link, lanes, &broker.shared, self.now, most));
+        let mut writes = link.inbox().with(|lanes| {
+            if let Some(bandwidth) = bandwidth {
+                lanes.sched_mut().set_rate(bandwidth.bytes_per_s);
+            }
+            end.writer.fill(&link, lanes, &broker.shared, self.now, most)
+        });
         if self.random.chance(5) {
             writes.extend(link.inbox().with(|lanes| end.writer.sweep(lanes, &broker.shared, self.now)));
+        }
+        if let Some(bandwidth) = bandwidth {
+            for write in &mut writes {
+                // The parts of a write share packets, so the peer reads them together.
+                write.parts = vec![write.parts.concat().into()];
+            }
+            delay += bandwidth.send(writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum(), self.now);
         }
         let bytes = bridge.carry(side, writes, self.now, delay)?;
         self.stats.wire_bytes += bytes;
@@ -519,7 +547,7 @@ impl World {
                     .see(stream, &chunk)
                     .map_err(|fault| Violation(format!("read from bridge {number}: {fault}")))?;
                 let mut arrivals = Arrivals::default();
-                self.trace.bytes(&chunk);
+                self.trace.chunk(&chunk);
                 // Copied, as reading from a socket does.
                 reader.on_chunk(Bytes::copy_from_slice(&chunk), self.now, &mut arrivals).map_err(closed)?;
                 broker.take(arrivals, self.now);

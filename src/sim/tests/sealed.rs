@@ -248,6 +248,7 @@ fn run(seed: u64, statistics: &mut Statistics) -> Result<(), Violation> {
     sealed.rest()?;
     for _ in 0..2 {
         sealed.world.draw_pace();
+        sealed.world.draw_rates(seed);
         (0..200).try_for_each(|_| sealed.step())?;
         statistics.kept += sealed.rest()?;
     }

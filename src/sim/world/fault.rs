@@ -9,6 +9,7 @@ use glocal_core::time::Time;
 use glocal_engine::bridge::liveness::{Liveness, Pulse};
 use glocal_engine::driver::Command;
 
+use crate::bandwidth::{Bandwidth, KBITS_MIN, draw_kbits};
 use crate::bridge::Stage;
 use crate::broker::Todo;
 use crate::plan::Plan;
@@ -69,6 +70,23 @@ impl World {
     /// Draws a new maximum time per round.
     pub(crate) fn draw_pace(&mut self) {
         self.active_faults.pace_micros = self.random.pick(&PACES_MICROS).copied().unwrap_or(PACE_MICROS);
+    }
+
+    /// For every fourth seed, draws a new rate for each direction of each edge.
+    pub(crate) fn draw_rates(&mut self, seed: u64) {
+        if seed % 4 != 3 {
+            return;
+        }
+        for edge in 0..self.bandwidths.len() {
+            let kbits = [(); 2].map(|()| draw_kbits(&mut self.random, KBITS_MIN));
+            self.set_rates(edge, kbits);
+        }
+    }
+
+    /// Sets the rates of an edge in kbit/s, from its first and from its second end.
+    pub(crate) fn set_rates(&mut self, edge: usize, kbits: [usize; 2]) {
+        self.bandwidths[edge] = kbits.map(|kbits| Some(Bandwidth::new(kbits, self.now)));
+        self.log_event(|| format!("edge {edge} carries {kbits:?} kbit/s"));
     }
 
     /// Makes an edge silent: nothing arrives at these ends any more.
@@ -178,7 +196,9 @@ impl World {
     /// Draws the delay of one transmission over an edge, in microseconds.
     pub(crate) fn delay(&mut self, edge: usize) -> u64 {
         let steady = self.plan.edges[edge].delay_micros;
-        steady + self.random.between(50, 3_000) as u64
+        // An edge with a rate gets its jitter from queueing.
+        let jitter = if self.bandwidths[edge][0].is_some() { 0 } else { self.random.between(50, 3_000) };
+        steady + jitter as u64
     }
 }
 

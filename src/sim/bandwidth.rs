@@ -1,0 +1,56 @@
+//! Limits the rate of one direction of a simulated edge.
+//!
+//! The writer takes only as much from the engine's scheduler as the link has had time to send. So the backlog stays in
+//! the lanes, as it does above the send window of a real bridge. Rates count the bytes of streams, without packet
+//! headers.
+
+use glocal_core::time::Time;
+
+use crate::random::Random;
+
+/// Lowest rate of a link, in kbit/s.
+pub(crate) const KBITS_MIN: usize = 64;
+/// Highest rate of a link, in kbit/s.
+pub(crate) const KBITS_MAX: usize = 1_000_000;
+/// Maximum time between two rounds that the link can use for sending. The simulation skips longer times only when idle.
+const ROUND_MICROS_MAX: u64 = 250_000;
+
+/// Rate and occupancy of one direction of a link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bandwidth {
+    /// Rate in bytes per second.
+    pub(crate) bytes_per_s: u64,
+    /// Time at which the last byte has left.
+    busy_until: Time,
+    last_round: Time,
+}
+
+impl Bandwidth {
+    /// Returns an idle link with a rate in kbit/s.
+    pub(crate) const fn new(kbits: usize, now: Time) -> Self {
+        Self { bytes_per_s: kbits as u64 * 125, busy_until: now, last_round: now }
+    }
+
+    /// Begins a round, and returns the number of bytes that the link can send in it. Unused time is not carried over.
+    pub(crate) fn begin_round(&mut self, now: Time) -> usize {
+        let earliest = self.last_round.max(Time(now.0.saturating_sub(ROUND_MICROS_MAX)));
+        self.busy_until = self.busy_until.max(earliest);
+        self.last_round = now;
+        let bytes = (now.micros_since(self.busy_until) * self.bytes_per_s).div_ceil(1_000_000);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Occupies the link with `bytes`. Returns the microseconds from `now` until the last of them has left.
+    pub(crate) const fn send(&mut self, bytes: usize, now: Time) -> u64 {
+        self.busy_until = self.busy_until.plus_micros((bytes as u64 * 1_000_000).div_ceil(self.bytes_per_s));
+        self.busy_until.micros_since(now)
+    }
+}
+
+/// Draws a rate of at least `least` kbit/s. Each doubling of the rate is equally likely.
+pub(crate) fn draw_kbits(random: &mut Random, least: usize) -> usize {
+    let least = least.clamp(KBITS_MIN, KBITS_MAX);
+    let doublings = (KBITS_MAX / least).ilog2() as usize;
+    let low = least << random.between(0, doublings);
+    random.between(low, 2 * low).min(KBITS_MAX)
+}
