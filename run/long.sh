@@ -22,6 +22,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
   links      on each lossy, long, changing or stalling link, a bridge stays up for five minutes and loses no 'ctrl' message, over UDP
              and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
+  tiers      each load gets 80 % of its fair share and under 2 % cross an edge again, whichever edge of four tiers is slow
+             (run/bench/tiers.sh; 15 min, needs root and a quiet machine)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
@@ -112,7 +114,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
+PARTS=(release clients upgrade failover links tiers cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
     migrate timing modes tunnels matrix interference models rates http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
@@ -215,6 +217,9 @@ part_failover() {
 
 # shellcheck disable=SC2329
 part_links() { prepare python jq ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/links.sh --stay --jobs 8; }
+
+# shellcheck disable=SC2329
+part_tiers() { prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/tiers.sh; }
 
 # shellcheck disable=SC2329
 part_cuts() {

@@ -48,6 +48,14 @@ def bad_links(output: str) -> list[Row]:
     return [[loss, name, *figures(output, f"{link} {broker}", 5)] for link, loss in losses.items() for broker, name in brokers.items()]
 
 
+def tiers(output: str) -> list[Row]:
+    """The script prints the table itself."""
+    rows = [line.strip("| ").split(" | ") for line in output.splitlines() if line.startswith("| ")]
+    if not rows:
+        raise BrokenRun("it has printed no table")
+    return rows[2:]
+
+
 def link_bytes(output: str) -> list[Row]:
     loads = {
         "idle": "an idle source and mirror, MB a day",
@@ -182,7 +190,7 @@ def mqtt_sessions(output: str) -> list[Row]:
 TABLES: dict[str, Callable[[str], list[Row]]] = {
     table.__name__: table
     for table in (
-        *(chart, bad_links, link_bytes, failover, attacks),
+        *(chart, bad_links, tiers, link_bytes, failover, attacks),
         *(rates, limits, speed, flood, large_flood),
         *(ladder, takeover, hour, site_writes),
         *(mqtt_bursts, mqtt_devices, mqtt_singles, mqtt_sessions),

@@ -1,4 +1,4 @@
-"""A broker that a script has planned in the region `site`: its process, its reports, its backups, and clients of it."""
+"""A broker that a script has planned: its process, its reports, its backups, and clients of it."""
 
 import asyncio
 import contextlib
@@ -33,9 +33,9 @@ async def ignore(_error):
 class Broker:
     """`domain` names its store: `home`, a site, or None without one. `variables` are settings for each start."""
 
-    def __init__(self, name, domain=None, variables=()):
-        self.name = f"site/{name}"
-        self.node = f"site-{name}"
+    def __init__(self, name, domain=None, variables=(), region="site"):
+        self.name = f"{region}/{name}"
+        self.node = f"{region}-{name}"
         self.domain = domain
         self.variables = variables
         self.config_file = DIRECTORY / "nodes" / self.node / "node.toml"

@@ -65,6 +65,11 @@ class Link:
         else:
             self.is_whole.set()
 
+    def stall(self, seconds: float) -> None:
+        """Carries nothing for this long. Packets wait in the queues, as far as they fit."""
+        for way in (self.up, self.down):
+            way.free_at = max(way.free_at, time.monotonic()) + seconds
+
     def close(self) -> None:
         """Ends the relays over this link, and their connections."""
         self.opened.close()

@@ -1,4 +1,4 @@
-"""Carries packets over a link: datagrams between ports of loopback, or IP packets between two TUN devices."""
+"""Carries packets over a link: datagrams between ports of loopback, or IP packets through TUN devices."""
 
 import asyncio
 import contextlib
@@ -8,6 +8,7 @@ import os
 import select
 import socket
 import struct
+import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -21,6 +22,8 @@ TUNSETIFF = 0x400454CA
 IFF_TUN_NO_PI = 0x1001
 # Most packets that are read in a row, so that a flood does not delay the deliveries.
 BATCH_PACKETS = 64
+# Address of the device of `reflect_ip`, and the address that leads back to it over the link.
+DEVICE_HOST, REFLECTED_HOST = "10.76.0.1", "10.76.0.2"
 
 
 def relay_udp(link: Link, target_port: int, port: int = 0) -> int:
@@ -121,6 +124,32 @@ class Devices:
                 return
             if not self.nat or self.nat.passes(packet, source == self.right, time.monotonic()):
                 way.send_packet(packet, receiver)
+
+
+def reflect_ip(link: Link, target_port: int) -> None:
+    """Lets REFLECTED_HOST lead over the link to this host, for UDP and TCP. Call it in a new network namespace."""
+    device = open_device("reflector")
+    link.opened.callback(os.close, device)
+    subprocess.run(["ip", "address", "add", f"{DEVICE_HOST}/30", "dev", "reflector"], check=True)
+    subprocess.run(["ip", "link", "set", "reflector", "txqueuelen", "10000", "up"], check=True)
+    receiver = functools.partial(os.write, device)
+
+    def reflect(packet: bytes) -> None:
+        is_plain_ipv4 = packet[0] == 0x45
+        if is_plain_ipv4:
+            way = link.up if int.from_bytes(packet[22:24]) == target_port else link.down
+            # Swapping source and destination keeps all checksums valid.
+            way.send_packet(packet[:12] + packet[16:20] + packet[12:16] + packet[20:], receiver)
+            way.keep_delivering()
+
+    def read() -> None:
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(BATCH_PACKETS):
+                reflect(os.read(device, 2048))
+
+    loop = asyncio.get_running_loop()
+    loop.add_reader(device, read)
+    link.opened.callback(loop.remove_reader, device)
 
 
 def open_device(name: str) -> int:
