@@ -263,13 +263,12 @@ pub const INTEREST_LISTINGS_MAX: usize = 16;
 pub const INTEREST_LEASE_MS: u64 = 30_000;
 /// Interval at which a broker renews a pull, in milliseconds: three times in a lease.
 pub const INTEREST_RENEW_MS: u64 = 10_000;
-/// Time-out for the first answer to a pull, in milliseconds. It doubles with each retry. It is longer than any round trip, since
-/// answers to earlier attempts are ignored.
+/// Time after which an unanswered pull is repeated, in milliseconds. It doubles with each repetition.
 pub const INTEREST_RETRY_MS: u64 = 1_000;
 /// Longest time-out for an answer to a pull, or for the acknowledgement of an answer, in milliseconds.
 pub const INTEREST_RETRY_MS_MAX: u64 = 8_000;
-/// Time that an origin waits for an acknowledgement of interest messages before it starts afresh, in milliseconds.
-pub const INTEREST_RESEND_MS: u64 = 1_000;
+/// Time that an origin waits for an acknowledgement of interest messages before it sends a probe, in milliseconds.
+pub const INTEREST_PROBE_MS: u64 = 1_000;
 /// Time for which a broker keeps following a tenant's interest after its last publisher has gone, in milliseconds. An agent that
 /// reconnects finds everything in place.
 pub const PUBLISHER_IDLE_MS: u64 = 60_000;

@@ -39,6 +39,15 @@ pub use withheld::{Withheld, Withholding};
 /// Origin of the entries for the remembered subjects of streams. No broker has this number.
 const REMEMBERED: BrokerIndex = BrokerIndex(u32::MAX);
 
+/// Progress of the request for the current list of a broker whose known filters are outdated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resync {
+    /// The list was requested a moment ago.
+    Expected,
+    /// The list takes long, so the path is probably congested.
+    Overdue,
+}
+
 /// Immutable routing table.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
@@ -47,6 +56,7 @@ pub struct Table {
     routes: Arc<Routes>,
     in_sync: bool,
     unsynced: Arc<[BrokerIndex]>,
+    outdated: Arc<BTreeMap<BrokerIndex, Resync>>,
     is_unopened: bool,
     has_lost_streams: bool,
     far_streams: FarStreams,
@@ -72,6 +82,12 @@ impl Table {
     /// Returns the brokers that have subscribers whose filters are not known here. They receive every message, or lose it.
     pub fn unsynced(&self) -> &[BrokerIndex] {
         &self.unsynced
+    }
+
+    /// Returns the unsynced brokers of which only new subscriptions are unknown. A copy that matches none of their known
+    /// filters is *speculative*.
+    pub fn outdated(&self) -> &BTreeMap<BrokerIndex, Resync> {
+        &self.outdated
     }
 
     /// Returns true if this broker is a store of the tenant, and has not read the subjects of its streams yet. A home then gets
@@ -140,8 +156,14 @@ impl Table {
         self.routes = routes;
     }
 
-    pub(crate) fn set_sync(&mut self, unsynced: Vec<BrokerIndex>, in_sync: bool) {
+    pub(crate) fn set_sync(
+        &mut self,
+        unsynced: Vec<BrokerIndex>,
+        outdated: BTreeMap<BrokerIndex, Resync>,
+        in_sync: bool,
+    ) {
         self.unsynced = unsynced.into();
+        self.outdated = Arc::new(outdated);
         self.in_sync = in_sync;
     }
 

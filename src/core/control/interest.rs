@@ -27,11 +27,12 @@ use crate::count::Drop;
 use crate::home_broker::HomeBroker;
 use crate::keys::TenantKey;
 use crate::limits::{INTEREST_FILTERS_MAX, INTEREST_PULLERS_MAX, PUBLISH_WAIT_MS, PUBLISHER_IDLE_MS};
-use crate::mesh::interest::pulled::{Pulled, Taken};
+use crate::mesh::interest::pulled::{Pulled, Taken, Trust};
 use crate::mesh::interest::stream::{Pull, Streams, Update};
 use crate::mesh::interest::{Change, Interest, Local};
 use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
+use crate::table::Resync;
 use crate::time::{Time, Timers};
 
 mod survey;
@@ -122,7 +123,18 @@ impl Following {
             && let Some(followed) = self.origins.get_mut(&broker)
         {
             followed.pulled.doubt();
+            // Its list as a standby has none of the streams and stored sessions.
+            followed.pulled.set_baseline(false);
         }
+    }
+
+    /// Returns the origins whose lists lack only new subscriptions.
+    fn outdated(&self) -> BTreeMap<BrokerIndex, Resync> {
+        let outdated = |(origin, followed): (&BrokerIndex, &Followed)| match followed.pulled.trust() {
+            Trust::Outdated(resync) if followed.counts() => Some((*origin, resync)),
+            _ => None,
+        };
+        self.origins.iter().filter_map(outdated).collect()
     }
 
     fn ends_at(&self) -> Option<Time> {
@@ -146,7 +158,11 @@ impl Followed {
 
     /// Returns true if its list decides which messages it wants. No better list can come from a broker that is out of reach.
     const fn is_known(&self) -> bool {
-        if self.in_reach { self.pulled.is_complete() } else { self.pulled.was_complete() }
+        if self.in_reach {
+            matches!(self.pulled.trust(), Trust::Current | Trust::Unconfirmed)
+        } else {
+            self.pulled.was_complete()
+        }
     }
 
     /// Notes that a request leaves for the origin. Each one replaces the lease.
@@ -406,10 +422,10 @@ impl Interests {
         update: Update,
     ) {
         let Some(followed) = self.followed(tenant, origin) else { return };
-        let was_complete = followed.pulled.is_complete();
+        let trust_before = followed.pulled.trust();
         let taken = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
-        let is_complete = followed.pulled.is_complete();
-        let Taken { changes, list: number, answer, overfull, .. } = taken;
+        let trust = followed.pulled.trust();
+        let Taken { changes, list: number, answer, overfull, broken } = taken;
         if answer.is_some() {
             followed.note_request(mesh, origin);
         }
@@ -424,10 +440,13 @@ impl Interests {
         if let Some(pull) = answer {
             self.routed.push(RoutedControl::pull(tenant, origin, pull));
         }
-        if is_complete && (changes_streams || !was_complete) {
+        if broken {
+            self.curious.insert(tenant);
+        }
+        if trust == Trust::Current && (changes_streams || trust != trust_before) {
             self.note_stream_subjects(mesh, tenant, origin);
         }
-        if was_complete != is_complete {
+        if trust != trust_before {
             self.refresh(mesh, presences, tenant);
         }
     }
@@ -478,11 +497,13 @@ impl Interests {
             });
 
             let account = || mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
+            // Publishers have gone ahead without a broker that appears only now, so all its subscriptions are new to them.
+            let is_publishing = following.is_whole && mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS);
             for origin in present {
-                let followed = following.origins.entry(origin).or_insert_with(|| Followed {
-                    pulled: Pulled::new(mesh.tables.list_number(tenant, origin), account()),
-                    in_reach: routes.hop(origin).is_some(),
-                    observes: false,
+                let followed = following.origins.entry(origin).or_insert_with(|| {
+                    let mut pulled = Pulled::new(mesh.tables.list_number(tenant, origin), account());
+                    pulled.set_baseline(is_publishing && !homes.contains(&origin));
+                    Followed { pulled, in_reach: routes.hop(origin).is_some(), observes: false }
                 });
                 followed.observes = unsynced.binary_search(&origin).is_err();
             }
@@ -492,7 +513,8 @@ impl Interests {
         }
         let in_sync =
             self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, home_broker);
-        mesh.tables.set_sync(tenant, unsynced, in_sync);
+        let outdated = self.following(tenant).map(Following::outdated).unwrap_or_default();
+        mesh.tables.set_sync(tenant, unsynced, outdated, in_sync);
     }
 
     /// Calls [`Self::refresh`] for every tenant that is followed, or whose home may have to be.
@@ -532,23 +554,23 @@ impl Interests {
     fn ask(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         let now = mesh.now;
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
-        let mut doubted = false;
+        let mut has_trust_changed = false;
         for (origin, followed) in following.origins.iter_mut().filter(|(_, followed)| followed.in_reach) {
-            let was_complete = followed.pulled.is_complete();
+            let trust_before = followed.pulled.trust();
             let pull = if followed.pulled.is_due(now) {
                 self.next_stream += 1;
                 Some(followed.pulled.ask(self.next_stream, now))
             } else {
                 followed.pulled.tick(now)
             };
-            doubted |= was_complete && !followed.pulled.is_complete();
+            has_trust_changed |= followed.pulled.trust() != trust_before;
             followed.replace_ended(&mut mesh.tables, tenant, *origin);
             if let Some(pull) = pull {
                 followed.note_request(mesh, *origin);
                 self.routed.push(RoutedControl::pull(tenant, *origin, pull));
             }
         }
-        if doubted {
+        if has_trust_changed {
             self.refresh(mesh, presences, tenant);
         }
     }

@@ -18,6 +18,9 @@
 //! - An origin whose list is not complete is *unsynced*. It gets every message of the tenant, and matches the filters
 //!   itself. This serves plain subscribers, but not queue groups. The same holds for advisories of a tenant that has no
 //!   publisher here.
+//! - An unsynced origin is only *outdated* if its list lacks nothing but new subscriptions, as after an outage. Messages
+//!   that match no entry are then *speculative*, and their amount is limited.
+//! - A late renewal never makes an origin unsynced, because more traffic would delay the response further.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

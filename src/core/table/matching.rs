@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Bookmark, Visitor};
 use super::withheld::{Withheld, Withholding};
-use super::{FarStreams, REMEMBERED, Table, Unreached};
+use super::{FarStreams, REMEMBERED, Resync, Table, Unreached};
 use crate::access::bundle::Section;
 use crate::access::identity::Role;
 use crate::deny::Deny;
@@ -98,6 +98,8 @@ pub struct Match {
     pub observers: Vec<BrokerIndex>,
     /// Other target brokers whose plain subscribers may all lose messages, in a reliable class.
     pub lossy: Vec<BrokerIndex>,
+    /// Target brokers that get a message of a reliable class only because their filters are [outdated](Table::outdated).
+    pub speculative: Box<[BrokerIndex]>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// Interest of this broker's store of MQTT sessions.
@@ -476,11 +478,11 @@ impl<'t> Search<'t> {
 
     fn finish(mut self) -> Match {
         let unreached = self.take_unreached();
-        let Self { table, found, section, raw, .. } = self;
+        let Self { table, found, section, class, raw, .. } = self;
         let Found { mut matched, mut brokers, mut responding, .. } = found;
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
-        let unsynced: Vec<BrokerIndex> =
+        let mut unsynced: Vec<BrokerIndex> =
             unsynced.copied().filter(|broker| table.routes.may_read(*broker, raw)).collect();
         if let Some(terms) = &section.streams {
             // A broker that stands by would refuse every request, even one that a subscriber answers.
@@ -490,15 +492,22 @@ impl<'t> Search<'t> {
         if table.is_unopened() {
             matched.homes.push((None, HomeGroup::Serves));
         }
-        // This comes before the unsynced brokers are added to `responding`. On a slow edge, a late renewal of its list of filters
-        // makes a broker unsynced. If its known subscribers are all lossy, it must stay in `lossy`, so that it does not slow
-        // publishers.
+        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all lossy,
+        // it must stay in `lossy`, so that it does not slow publishers.
         if !matched.lossy.is_empty() {
             responding.sort_unstable();
             matched.lossy.sort_unstable();
             matched.lossy.dedup();
             matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
             responding.extend(&matched.lossy);
+        }
+        if class.is_reliable() {
+            let is_speculative =
+                |broker: &BrokerIndex| table.outdated().contains_key(broker) && !responding.contains(broker);
+            matched.speculative = unsynced.iter().copied().filter(is_speculative).collect();
+        } else {
+            // Without acknowledgements, the backlog on the path is unknown. So time limits the speculation.
+            unsynced.retain(|broker| table.outdated().get(broker) != Some(&Resync::Overdue));
         }
         brokers.extend(&unsynced);
         responding.extend(unsynced);
@@ -525,7 +534,7 @@ impl<'t> Search<'t> {
 }
 
 impl Match {
-    const fn new(routes: Arc<Routes>) -> Self {
+    fn new(routes: Arc<Routes>) -> Self {
         Self {
             generation: 0,
             sessions: Vec::new(),
@@ -536,6 +545,7 @@ impl Match {
             unreached: None,
             observers: Vec::new(),
             lossy: Vec::new(),
+            speculative: Box::default(),
             homes: Vec::new(),
             queued: Interest::NONE,
             is_unopened: false,

@@ -44,10 +44,12 @@ mod awaited;
 mod choose;
 mod queue;
 mod reserve;
+mod speculate;
 
 use awaited::Awaited;
 pub(crate) use choose::TargetBroker;
 use choose::{Members, TargetBrokers};
+use speculate::Verdict;
 
 /// Session that publishes a message.
 #[derive(Clone, Copy)]
@@ -88,6 +90,8 @@ pub(crate) struct Progress {
     is_at_home: bool,
     /// True if the home is out of reach, and its copy is not counted as lost yet.
     has_missed_home: bool,
+    /// True if the home's copy was speculative, and was dropped.
+    has_skipped_home: bool,
     /// Receivers that have the message from an earlier publish.
     earlier: Done,
     /// Receivers of a copy that the session store must still get, if there is one.
@@ -117,6 +121,7 @@ impl Progress {
             turn,
             is_at_home: false,
             has_missed_home: false,
+            has_skipped_home: false,
             earlier: Done::default(),
             unqueued: None,
             queued: None,
@@ -205,6 +210,7 @@ pub(crate) fn publish(
     }
     if let Some(home) = home
         && !progress.is_at_home
+        && !progress.has_skipped_home
     {
         publish_to_home(publisher, &found.routes, home, message, progress, now, batch)?;
     }
@@ -269,6 +275,9 @@ fn publish_part(
     // 2. Reserve room, once for each part.
     batch.begin();
     if !progress.has_room {
+        if !found.speculative.is_empty() {
+            speculate::check(shared, &brokers, message, now)?;
+        }
         if message.destination.class().is_reliable() {
             reserve::in_lanes(shared, sessions, message, now, batch)?;
             reserve::in_windows(publisher, &brokers, &found.routes, message, now)?;
@@ -285,6 +294,9 @@ fn publish_part(
     queue::for_sessions(shared, sessions, message, &mut progress.local, now, batch)?;
     if answer::hand_over(shared, message, now, batch) {
         progress.local.sessions += 1;
+    }
+    if !found.speculative.is_empty() {
+        speculate::shed(shared, &mut brokers, message, now);
     }
     if !brokers.is_empty() {
         let has_members = || brokers.iter().any(|broker| !broker.target.groups.is_empty());
@@ -445,17 +457,32 @@ fn publish_to_home(
         return Ok(());
     }
 
+    let is_speculative = home.is_guess && message.tenant.table().outdated().contains_key(&home.broker);
+    if is_speculative {
+        match speculate::judge(publisher.shared, home.broker, &copy, now) {
+            Verdict::Send => {}
+            Verdict::Wait => return Err(Full),
+            Verdict::Drop => {
+                copy.counters().dropped(DropReason::Congested, 1);
+                progress.has_skipped_home = true;
+                return Ok(());
+            }
+        }
+    }
+
     let mut brokers = TargetBrokers::new();
     brokers.push(TargetBroker::home(home.broker, home.group));
 
     reserve::in_windows(publisher, &brokers, routes, &copy, now)?;
 
-    let is_awaited = publisher.awaits_home(message, home.class);
+    let may_await = publisher.awaits_home(message, home.class);
+    let is_awaited = may_await && !is_speculative;
     if is_awaited && publisher.number.is_some() && home.class != message.destination.class() {
         progress.awaited.span_classes(Queued::default());
     }
+    let requester = Publisher { number: publisher.number.filter(|_| may_await), ..*publisher };
+    progress.awaited.expect_answers(&requester, &copy, &brokers);
     let publisher = Publisher { number: publisher.number.filter(|_| is_awaited), ..*publisher };
-    progress.awaited.expect_answers(&publisher, &copy, &brokers);
     batch.begin();
     queue::acknowledged(&publisher, routes, &copy, &mut brokers, &mut progress.awaited, now, batch);
 

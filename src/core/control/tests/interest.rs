@@ -75,7 +75,7 @@ fn a_list_that_is_told_anew_never_doubles_or_hides_a_subscriber() {
     world.subscribe(2, &b, u32::MAX, "f0", None);
     world.cut = vec![(2, 1)];
     world.subscribe(2, &b, u32::MAX - 1, "new", None);
-    (0..2).for_each(|_| world.pass(INTEREST_LEASE_MS));
+    (0..3).for_each(|_| world.pass(INTEREST_LEASE_MS));
     world.cut.clear();
     let table = |world: &World| world.tenants[1].by_key(tenant).unwrap().table();
     let is_right = |world: &World| {
@@ -89,7 +89,7 @@ fn a_list_that_is_told_anew_never_doubles_or_hides_a_subscriber() {
         node.commit();
     }
     let mut messages = 0;
-    while !table(&world).unsynced().is_empty() {
+    while !table(&world).in_sync() {
         for from in [1, 2] {
             world.nodes[from].commit();
             for routed in world.nodes[from].routed() {

@@ -1,5 +1,8 @@
 //! Receiving side of the replication of *interest*, the filters of a tenant's subscribers. It keeps a copy of another broker's
 //! list, and requests the list again if an update is missing.
+//!
+//! A late response is no evidence of a loss. The request is repeated under the same stream number, so that the response
+//! to any attempt counts. Only a gap, a wrong checksum or an outage begins a new stream.
 
 use std::sync::Arc;
 
@@ -7,11 +10,29 @@ use super::stream::{LONG_LEASE, Pull, Start, Update};
 use super::{Change, List, Sum};
 use crate::backoff::Backoff;
 use crate::limits::{
-    INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_RENEW_MS, INTEREST_RESEND_MS, INTEREST_RETRY_MS,
-    INTEREST_RETRY_MS_MAX, METERED_REST_MS,
+    INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_LEASE_MS, INTEREST_RENEW_MS, INTEREST_RETRY_MS,
+    INTEREST_RETRY_MS_MAX, METERED_LEASE_MS, METERED_REST_MS, PUBLISH_WAIT_MS,
 };
 use crate::quota::memory::Account;
+use crate::table::Resync;
 use crate::time::Time;
+
+/// Pauses between the repetitions of a request, and between new streams, in milliseconds.
+const RETRIES: Backoff<u64> = Backoff { first: INTEREST_RETRY_MS, longest: INTEREST_RETRY_MS_MAX };
+
+/// Degree to which the copy of a list can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trust {
+    /// The list is complete, and its lease is valid.
+    Current,
+    /// The lease has expired without a response. The list still selects messages, but cannot prove that a name has no
+    /// subscriber.
+    Unconfirmed,
+    /// The list may lack new subscriptions.
+    Outdated(Resync),
+    /// The list may lack any subscription.
+    Unknown,
+}
 
 /// Result of a message from the origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,12 +68,20 @@ pub(crate) struct Pulled {
     complete: bool,
     /// True once a list was complete. It stays in use while it is doubted.
     was_complete: bool,
+    /// True if the list has all subscriptions that publishers here have served so far.
+    has_baseline: bool,
+    /// Start of the current stream.
     asked: Time,
-    /// Time of the last message from the origin, or of the last renewal.
-    since: Time,
+    /// Minimum time from there to the start of the next stream, in milliseconds.
     retry_ms: u64,
-    /// True if the origin has not answered the last renewal yet.
-    renewing: bool,
+    /// Time of the last message from the origin, or of the last request.
+    since: Time,
+    /// Time from there to the repetition of an unanswered request, in milliseconds.
+    repeat_ms: u64,
+    /// Time since which the whole list, or the response to a renewal, is awaited.
+    waiting: Option<Time>,
+    /// True if that wait has exceeded [`Self::patience_ms`].
+    is_overdue: bool,
     /// True if the last request has got the long lease of a neighbour on a metered edge.
     has_long_lease: bool,
 }
@@ -101,11 +130,18 @@ impl Pulled {
         self.end_staging();
         self.asked = now;
         self.since = now;
-        self.retry_ms = Backoff { first: INTEREST_RETRY_MS, longest: INTEREST_RETRY_MS_MAX }.after(self.retry_ms);
+        self.retry_ms = RETRIES.after(self.retry_ms);
+        self.repeat_ms = RETRIES.first;
+        self.waiting.get_or_insert(now);
+        self.request()
+    }
+
+    /// Returns the request that begins the current stream, or continues it.
+    const fn request(&self) -> Pull {
         // The checksum omits the sizes of queue groups. If a group has several members, an impossible checksum requests the whole
         // list.
         let no_list = Sum { digest: 0, count: u64::MAX };
-        let have = if self.list.large_groups > 0 { no_list } else { self.list.sum() };
+        let have = if self.next == 0 && self.list.large_groups > 0 { no_list } else { self.list.sum() };
         Pull { have, ..self.state() }
     }
 
@@ -126,32 +162,40 @@ impl Pulled {
             return taken;
         }
 
+        if self.complete {
+            self.end_wait();
+        }
         if update.start.is_some() {
             self.end_staging();
         }
         if update.start == Some(Start::Anew) {
             self.complete = false;
+            self.waiting.get_or_insert(now);
             if !self.list.is_empty() {
                 // The old list stays in use until the new one is complete.
                 self.newest = self.next_number();
                 self.staging = Some(List::new(self.newest, self.account.as_ref()));
             }
         }
-        self.next = update.number + 1;
+        self.next = update.number.saturating_add(1);
         self.since = now;
-        self.renewing = false;
 
         // A home waits until its subjects are known, so their change is acknowledged at once.
         let is_awaited = update.changes.iter().any(Change::is_of_home);
         let list = self.staging.as_mut().unwrap_or(&mut self.list);
         taken.list = list.number;
         apply(list, update.changes, filters_max, &mut taken);
+        if taken.overfull {
+            self.has_baseline = false;
+        }
 
         if let Some(sum) = update.complete {
             if list.sum() == sum {
                 self.complete = true;
                 self.was_complete = true;
+                self.has_baseline = true;
                 self.retry_ms = 0;
+                self.end_wait();
                 if let Some(new) = self.staging.take() {
                     let old = std::mem::replace(&mut self.list, new);
                     self.ended.push(old);
@@ -167,29 +211,48 @@ impl Pulled {
         taken
     }
 
-    /// Returns true if a new stream is due: there is none, or the last one has stalled before its list was complete.
+    /// Returns true if a new stream is due.
     pub(crate) fn is_due(&self, now: Time) -> bool {
-        let from = if self.stream == 0 { self.asked } else { self.asked.max(self.since) };
-        !self.complete && now >= from.plus_millis(self.retry_ms)
+        self.stream == 0 && now >= self.asked.plus_millis(self.retry_ms)
     }
 
-    /// Returns an acknowledgement or a renewal if it is due. If the origin has not answered a renewal in time, it may
-    /// have forgotten the stream. The list then counts as incomplete.
+    /// Returns an acknowledgement, a renewal or the repetition of a request, if one is due.
     pub(crate) fn tick(&mut self, now: Time) -> Option<Pull> {
-        if self.renewing && now >= self.since.plus_millis(INTEREST_RESEND_MS) {
-            self.doubt();
+        self.is_overdue = self.waiting.is_some_and(|since| now >= since.plus_millis(self.patience_ms()));
+        if self.stream == 0 {
             return None;
         }
         if self.acked < self.next && now >= self.since.plus_millis(INTEREST_ACK_MS) {
             return Some(self.answer());
         }
-        let renews = self.complete && !self.renewing && now >= self.since.plus_millis(self.renew_ms());
-        if !renews {
+        let is_repetition = self.waiting.is_some();
+        let pause_ms = if is_repetition { self.repeat_ms } else { self.renew_ms() };
+        if now < self.since.plus_millis(pause_ms) {
             return None;
         }
+        self.repeat_ms = if is_repetition { RETRIES.after(self.repeat_ms) } else { RETRIES.first };
         self.since = now;
-        self.renewing = true;
-        Some(self.answer())
+        self.waiting.get_or_insert(now);
+        Some(self.request())
+    }
+
+    /// Returns the time after which a response is overdue, in milliseconds. For a renewal, it is the rest of the lease.
+    const fn patience_ms(&self) -> u64 {
+        if !self.complete {
+            return PUBLISH_WAIT_MS;
+        }
+        let lease_ms = if self.is_lease_long() { METERED_LEASE_MS } else { INTEREST_LEASE_MS };
+        lease_ms - self.renew_ms()
+    }
+
+    const fn end_wait(&mut self) {
+        self.waiting = None;
+        self.is_overdue = false;
+    }
+
+    /// Notes whether each subscription that the list lacks counts as new.
+    pub(crate) const fn set_baseline(&mut self, has_baseline: bool) {
+        self.has_baseline = has_baseline;
     }
 
     /// Notes whether the request that was just made gets the long lease of a metered edge.
@@ -197,8 +260,12 @@ impl Pulled {
         self.has_long_lease = has_long_lease;
     }
 
+    const fn is_lease_long(&self) -> bool {
+        self.has_long_lease || self.next & LONG_LEASE != 0
+    }
+
     const fn renew_ms(&self) -> u64 {
-        if self.has_long_lease || self.next & LONG_LEASE != 0 { METERED_REST_MS } else { INTEREST_RENEW_MS }
+        if self.is_lease_long() { METERED_REST_MS } else { INTEREST_RENEW_MS }
     }
 
     /// Returns the request that ends the stream.
@@ -210,7 +277,7 @@ impl Pulled {
     pub(crate) fn doubt(&mut self) {
         self.end_staging();
         self.complete = false;
-        self.renewing = false;
+        self.end_wait();
         // Messages of a stream that has ended are not acknowledged.
         self.stream = 0;
         self.acked = self.next;
@@ -227,7 +294,18 @@ impl Pulled {
 
     /// Returns true if the list is complete and current, as far as is known.
     pub(crate) const fn is_complete(&self) -> bool {
-        self.complete
+        self.complete && !self.is_overdue
+    }
+
+    /// Returns how far the list can be trusted.
+    pub(crate) const fn trust(&self) -> Trust {
+        match (self.complete, self.is_overdue) {
+            (true, false) => Trust::Current,
+            (true, true) => Trust::Unconfirmed,
+            (false, _) if !self.has_baseline => Trust::Unknown,
+            (false, false) => Trust::Outdated(Resync::Expected),
+            (false, true) => Trust::Outdated(Resync::Overdue),
+        }
     }
 
     /// Returns true if the list was complete at some time, although changes may be missing.
@@ -237,7 +315,7 @@ impl Pulled {
 
     /// Returns true if the list is complete and all messages are acknowledged.
     pub(crate) const fn is_quiet(&self) -> bool {
-        self.complete && self.acked == self.next && !self.renewing
+        self.complete && self.acked == self.next && self.waiting.is_none()
     }
 
     /// Returns the time of the next request or acknowledgement, or an earlier one.

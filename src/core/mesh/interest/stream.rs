@@ -3,7 +3,8 @@
 //!
 //! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
 //! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of
-//! unacknowledged ones. If an acknowledgement is late, the list is sent again. If the lease is not renewed, the stream
+//! unacknowledged ones. If an acknowledgement is late, the origin sends a *probe*: an empty message with the next
+//! number. The receiver acknowledges it, or sees a gap and begins a new stream. If the lease is not renewed, the stream
 //! ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the receiver learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +14,7 @@ use super::views::{View, Views};
 use super::{Change, Interest, Local, Sum};
 use crate::backoff::Backoff;
 use crate::limits::{
-    INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_RESEND_MS,
+    INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_PROBE_MS,
     INTEREST_RETRY_MS_MAX, INTEREST_UPDATE_BYTES_MAX, INTEREST_UPDATE_ENTRY_BYTES, INTEREST_UPDATES_AT_ONCE,
     INTEREST_UPDATES_WINDOW, METERED_LEASE_MS,
 };
@@ -23,6 +24,10 @@ use crate::time::Time;
 /// Bit in the numbers of all messages of a stream that has the long lease of a metered edge. The first message of a stream may have
 /// any number, so receivers that do not know the bit accept it, and renew their lease as often as before.
 pub(crate) const LONG_LEASE: u64 = 1 << 48;
+
+/// Numbers that a stream skips when it resumes after its lease. Earlier messages may still have been on their way when
+/// the request was made, and the receiver would ignore new ones with their numbers.
+const RESUMPTION_GAP: u64 = 4 * INTEREST_UPDATES_WINDOW;
 
 /// Request of a broker to an origin: to begin, continue or end a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +79,9 @@ struct Stream {
     id: u64,
     sent: u64,
     acked: u64,
+    /// Number of probes after the last other message. They need no acknowledgement, or each would cause the next.
+    probes: u64,
+    is_probe_due: bool,
     /// Number of messages up to the last one with subjects of stored streams.
     home_sent: u64,
     /// Number of the next change to send, in the log.
@@ -82,24 +90,30 @@ struct Stream {
     start: Option<Start>,
     is_complete_sent: bool,
     lease: Time,
-    sent_at: Time,
-    resend_ms: u64,
+    /// Time of the last message, or of the last new acknowledgement.
+    active_at: Time,
+    /// Time from there to the next probe, in milliseconds.
+    probe_ms: u64,
 }
 
 impl Stream {
     fn new(id: u64, taken: u64, kept: bool, change: u64, now: Time) -> Self {
+        // The peer chooses `taken`, which must not make the numbers overflow.
+        let first = if taken == 0 { 0 } else { taken.min(u64::MAX / 2) + RESUMPTION_GAP };
         let mut stream = Self {
             id,
-            sent: taken,
-            acked: taken,
+            sent: first,
+            acked: first,
+            probes: 0,
+            is_probe_due: false,
             home_sent: 0,
             change,
             cursor: Cursor::Done,
             start: Some(Start::Kept),
             is_complete_sent: false,
             lease: now.plus_millis(INTEREST_LEASE_MS),
-            sent_at: now,
-            resend_ms: INTEREST_RESEND_MS,
+            active_at: now,
+            probe_ms: INTEREST_PROBE_MS,
         };
         if !kept {
             stream.restart(change);
@@ -121,9 +135,13 @@ impl Stream {
         let is_renewal = pull.taken == self.acked;
         if pull.taken > self.acked && pull.taken <= self.sent {
             self.acked = pull.taken;
-            self.resend_ms = INTEREST_RESEND_MS;
+            self.active_at = now;
         }
-        let is_up_to_date = self.is_complete_sent && self.change == head && pull.taken == self.sent;
+        if self.is_outstanding() {
+            return;
+        }
+        self.probe_ms = INTEREST_PROBE_MS;
+        let is_up_to_date = self.is_complete_sent && self.change == head && pull.taken == self.acked;
         if is_up_to_date && pull.have != sum {
             // The receiver has every message, but another list. Only the whole list repairs that.
             self.restart(head);
@@ -133,8 +151,30 @@ impl Stream {
         }
     }
 
+    /// Returns a probe, if one is due and still needed.
+    fn probe(&mut self) -> Option<Update> {
+        let is_due = std::mem::take(&mut self.is_probe_due);
+        if !is_due || !self.is_outstanding() {
+            return None;
+        }
+        let number = self.sent;
+        self.sent += 1;
+        self.probes += 1;
+        Some(Update { stream: self.id, number, start: None, changes: Vec::new(), complete: None })
+    }
+
+    /// Returns the number of messages that await an acknowledgement.
+    const fn outstanding(&self) -> u64 {
+        (self.sent - self.acked).saturating_sub(self.probes)
+    }
+
     const fn is_outstanding(&self) -> bool {
-        self.acked < self.sent
+        self.outstanding() > 0
+    }
+
+    /// Returns true if the outstanding messages have needed a probe.
+    const fn is_late(&self) -> bool {
+        self.probe_ms > INTEREST_PROBE_MS
     }
 
     fn is_listing(&self) -> bool {
@@ -181,7 +221,8 @@ impl Streams {
         }
         self.views.open(puller, local);
         let sum = self.views.of(puller, local).sum;
-        match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream) {
+        // A receiver that is ahead has messages from before the end of a lease.
+        match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream && pull.taken <= stream.sent) {
             Some(stream) => stream.on_pull(pull, head, sum, now),
             None => {
                 let kept = pull.have == sum && !local.has_large_groups();
@@ -262,9 +303,11 @@ impl Streams {
     pub(crate) fn send(&mut self, local: &Local, now: Time) -> Vec<(BrokerIndex, Update)> {
         let mut out = Vec::new();
         let head = self.head();
-        let listing = |stream: &&Stream| stream.is_listing() && stream.is_outstanding();
+        // Brokers behind a slow edge must not keep the list from others.
+        let listing = |stream: &&Stream| stream.is_listing() && stream.is_outstanding() && !stream.is_late();
         let mut listings = self.streams.values().filter(listing).count();
         for (puller, stream) in &mut self.streams {
+            out.extend(stream.probe().map(|probe| (*puller, probe)));
             if stream.is_listing() && !stream.is_outstanding() {
                 if listings >= INTEREST_LISTINGS_MAX {
                     continue;
@@ -285,18 +328,17 @@ impl Streams {
         out
     }
 
-    /// Restarts streams without an acknowledgement, and ends those without a lease.
+    /// Schedules probes for streams without an acknowledgement, and ends those without a lease.
     pub(crate) fn tick(&mut self, now: Time) {
-        let head = self.head();
         self.streams.retain(|_, stream| stream.lease > now);
         for stream in self.streams.values_mut() {
-            if stream.is_outstanding() && now >= stream.sent_at.plus_millis(stream.resend_ms) {
-                let backoff = Backoff { first: INTEREST_RESEND_MS, longest: INTEREST_RETRY_MS_MAX };
-                stream.resend_ms = backoff.after(stream.resend_ms);
-                stream.sent_at = now;
-                // A long lease is only for a broker that answers. One that has ended the stream in a cut would get lists in vain.
+            if stream.is_outstanding() && now >= stream.active_at.plus_millis(stream.probe_ms) {
+                let backoff = Backoff { first: INTEREST_PROBE_MS, longest: INTEREST_RETRY_MS_MAX };
+                stream.probe_ms = backoff.after(stream.probe_ms);
+                stream.active_at = now;
+                // A long lease is only for a broker that answers. One that has ended the stream in a cut would get probes in vain.
                 stream.lease = stream.lease.min(now.plus_millis(INTEREST_LEASE_MS));
-                stream.restart(head);
+                stream.is_probe_due = true;
             }
         }
         if self.streams.is_empty() {
@@ -347,7 +389,7 @@ fn next(
     now: Time,
 ) -> Option<Update> {
     let is_up_to_date = stream.start.is_none() && stream.is_complete_sent && stream.change == head;
-    if is_up_to_date || stream.sent - stream.acked >= INTEREST_UPDATES_WINDOW {
+    if is_up_to_date || stream.outstanding() >= INTEREST_UPDATES_WINDOW {
         return None;
     }
     if stream.change < first {
@@ -381,10 +423,11 @@ fn next(
     stream.is_complete_sent = complete.is_some();
     let number = stream.sent;
     stream.sent += 1;
+    stream.probes = 0;
     if changes.iter().any(Change::is_of_home) {
         stream.home_sent = stream.sent;
     }
-    stream.sent_at = now;
+    stream.active_at = now;
     Some(Update { stream: stream.id, number, start: stream.start.take(), changes, complete })
 }
 

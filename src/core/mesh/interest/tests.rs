@@ -12,12 +12,13 @@ use super::*;
 use crate::fixtures::filter;
 use crate::keys::TenantKey;
 use crate::limits::{
-    INTEREST_LEASE_MS, INTEREST_LOG_MAX, INTEREST_RENEW_MS, INTEREST_RESEND_MS, INTEREST_RETRY_MS,
-    INTEREST_UPDATES_AT_ONCE,
+    INTEREST_LEASE_MS, INTEREST_LOG_MAX, INTEREST_RENEW_MS, INTEREST_RETRY_MS, INTEREST_UPDATES_AT_ONCE,
 };
 use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{MemoryBounds, Pool};
 use crate::time::Time;
+
+mod slow;
 
 const PULLER: BrokerIndex = BrokerIndex(1);
 const FILTERS_MAX: usize = 10_000;
@@ -382,7 +383,7 @@ fn an_origin_that_has_forgotten_is_found_out() {
     // The list of an origin that does not answer at all counts as incomplete.
     pair.pass(INTEREST_RENEW_MS);
     pair.pulls.clear();
-    pair.pass(INTEREST_RESEND_MS);
+    pair.pass(INTEREST_LEASE_MS - INTEREST_RENEW_MS);
     assert!(!pair.pulled.is_complete());
     pair.run_until_idle();
 }

@@ -82,6 +82,8 @@ pub(crate) struct TargetBroker<'g> {
     pub(super) observes: bool,
     /// True if all its subscribers may lose the message. The publisher does not wait for its acknowledgement.
     pub(super) is_lossy: bool,
+    /// True if the broker has no known subscriber, but may have a new one. Such a broker is also lossy.
+    pub(super) is_speculative: bool,
     /// True if an earlier part of the message went to the same broker, which is already counted.
     is_counted: bool,
 }
@@ -92,7 +94,14 @@ pub(super) type TargetBrokers<'g> = SmallVec<[TargetBroker<'g>; 4]>;
 impl<'g> TargetBroker<'g> {
     /// Returns a broker that gets the message for its plain subscribers.
     pub(crate) fn plain(broker: BrokerIndex) -> Self {
-        Self { target: TargetGroups::plain(broker), plain: true, observes: false, is_lossy: false, is_counted: false }
+        Self {
+            target: TargetGroups::plain(broker),
+            plain: true,
+            observes: false,
+            is_lossy: false,
+            is_speculative: false,
+            is_counted: false,
+        }
     }
 
     /// Returns a broker that gets the message only as the tenant's home.
@@ -104,6 +113,13 @@ impl<'g> TargetBroker<'g> {
     pub(crate) fn member(broker: BrokerIndex, group: &'g QueueGroup) -> Self {
         let target = TargetGroups { groups: SmallVec::from_buf([group]), ..TargetGroups::plain(broker) };
         Self { target, plain: false, ..Self::plain(broker) }
+    }
+
+    /// Notes a receiver at the broker that must get the message.
+    const fn require(&mut self) {
+        self.observes = false;
+        self.is_lossy = false;
+        self.is_speculative = false;
     }
 
     /// Returns true if the publisher waits for the broker's acknowledgement.
@@ -185,6 +201,12 @@ pub(super) fn brokers<'g>(
         if !found.lossy.is_empty() && message.reply.is_empty() {
             brokers.iter_mut().for_each(|broker| broker.is_lossy = found.lossy.contains(&broker.target.broker));
         }
+        if !found.speculative.is_empty() {
+            for broker in brokers.iter_mut().filter(|broker| found.speculative.contains(&broker.target.broker)) {
+                broker.is_speculative = true;
+                broker.is_lossy = true;
+            }
+        }
     }
 
     for member in &progress.members {
@@ -192,7 +214,7 @@ pub(super) fn brokers<'g>(
             && let Some(group) = found.groups.get(*group)
             && let Some(entry) = entry(brokers, *broker, progress.counted_brokers.contains(broker))
         {
-            (entry.observes, entry.is_lossy) = (false, false);
+            entry.require();
             entry.target.groups.push(&group.name);
         }
     }
@@ -201,7 +223,7 @@ pub(super) fn brokers<'g>(
     if let Some(route) = reply_route
         && let Some(entry) = entry(brokers, route.origin, false)
     {
-        (entry.observes, entry.is_lossy) = (false, false);
+        entry.require();
         entry.plain = true;
     }
 }

@@ -40,6 +40,7 @@ mod pulls;
 mod request;
 mod sealed;
 mod sites;
+mod speculative;
 
 /// Indexes of the brokers in the line. The global broker is in the middle.
 const G: usize = 0;

@@ -1,9 +1,7 @@
 //! Publishers at a site with a session store.
 
 use glocal_core::access::identity::Credential;
-use glocal_core::limits::{
-    INTEREST_RENEW_MS, INTEREST_RETRY_MS_MAX, MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX, MQTT_STORE_RETRY_MS,
-};
+use glocal_core::limits::{MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX, MQTT_STORE_RETRY_MS};
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Event, Interest, Opened, StoreState};
 use glocal_core::name::RawFilter;
@@ -132,14 +130,8 @@ fn a_home_that_is_silent_delays_a_local_message_only_briefly() {
     device.publish(&mut line.nodes[A], "local=0", 0, 0);
     line.carry();
 
-    // Nothing is carried from here on, so the home's interest comes into doubt.
-    let node = &mut line.nodes[A];
-    for _ in 0..(INTEREST_RENEW_MS + INTEREST_RETRY_MS_MAX) / 500 {
-        node.now = node.now.plus_millis(500);
-        node.driver.follow(node.now);
-        node.driver.commit(node.now);
-    }
-    assert!(!node.tenant("tenantA").table().unsynced().is_empty());
+    // Nothing is carried from here on, so the home's interest stays in doubt.
+    line.outdate_interest();
     assert_eq!(device.publish(&mut line.nodes[A], "local=1", 1, 1), NONE);
     assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), NONE);
     line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_PATIENCE_MS_MAX);
