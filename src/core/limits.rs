@@ -287,7 +287,7 @@ pub const REQUESTS_KEPT_MS: u64 = 2_000;
 pub const LOSS_REPORT_MS: u64 = 5_000;
 /// The same interval while copies are missing, in milliseconds: longer than the delay of copies on another path.
 pub const LOSS_REPORT_AGAIN_MS: u64 = 4_000;
-/// Time after which copies for a broker that does not answer count as lost, in milliseconds.
+/// Time after which unanswered copies for an unreachable broker count as lost, in milliseconds.
 pub const LOSS_REPORT_GIVE_UP_MS: u64 = 30_000;
 /// Time that the first publish of a tenant on a broker waits for the interest of other brokers, in milliseconds: enough for one
 /// lost question and the answer to a second.

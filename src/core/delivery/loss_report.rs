@@ -9,6 +9,8 @@
 //! A copy that its target drops as late has not arrived. A stalled bridge can hold it for longer than its origin waits, so
 //! only this rule makes the count independent of timing.
 //!
+//! A question can wait for hours in a slow lane. So a missing answer proves a loss only if the target is out of reach.
+//!
 //! This never touches or slows a message: a copy costs one addition at either end.
 
 use std::collections::BTreeMap;
@@ -26,6 +28,10 @@ use crate::time::Time;
 
 /// Classes without acknowledgements.
 pub const CLASSES: [Class; 2] = [Class::Live, Class::Tele];
+
+/// Interval of the questions after [`LOSS_REPORT_GIVE_UP_MS`] without an answer, in milliseconds. The earlier ones
+/// probably still wait in a lane.
+const UNANSWERED_PAUSE_MS: u64 = 30_000;
 
 /// Copies for one target broker.
 #[derive(Debug, Default)]
@@ -69,9 +75,19 @@ impl Sent {
 
     /// Returns true if the next question is due. It is due sooner while copies are missing.
     #[must_use]
-    pub const fn is_due(&self, now: Time) -> bool {
-        let pause = if self.missing > 0 { LOSS_REPORT_AGAIN_MS } else { LOSS_REPORT_MS };
+    pub fn is_due(&self, now: Time) -> bool {
+        let pause = if self.is_overdue(now) {
+            UNANSWERED_PAUSE_MS
+        } else if self.missing > 0 {
+            LOSS_REPORT_AGAIN_MS
+        } else {
+            LOSS_REPORT_MS
+        };
         !self.is_settled() && now.0 >= self.asked.plus_millis(pause).0
+    }
+
+    fn is_overdue(&self, now: Time) -> bool {
+        self.waiting.is_some_and(|since| now >= since.plus_millis(LOSS_REPORT_GIVE_UP_MS))
     }
 
     /// Returns the number of copies so far, for a question. Must be called under the lock of the lane that the question
@@ -108,9 +124,9 @@ impl Sent {
         Some(lost)
     }
 
-    /// Returns the number of copies that are lost because the target has not answered for too long.
+    /// Returns the number of copies that are lost because an unreachable target has not answered for too long.
     pub fn give_up(&mut self, now: Time) -> u64 {
-        if self.waiting.is_none_or(|since| now < since.plus_millis(LOSS_REPORT_GIVE_UP_MS)) {
+        if !self.is_overdue(now) {
             return 0;
         }
         let lost = self.open();

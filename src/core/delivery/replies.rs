@@ -14,6 +14,10 @@ use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved, Trim as _};
 use crate::time::Time;
 
+/// Lifetime of the record of a request that is still on its way to the responder, in milliseconds. The request and its
+/// reply may both wait at a congested edge.
+pub const IN_TRANSIT_MS: u64 = 600_000;
+
 /// Session that waits for answers of a home.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
@@ -34,16 +38,29 @@ pub struct ReplyRoute {
     pub token: u64,
 }
 
-/// Reply routes of one tenant, by reply subject. Their number is limited, and each expires [`REPLY_ROUTE_MS`] after its last use.
+/// Reply routes of one tenant, by reply subject. Their number is limited, and each expires some time after its last use.
 #[derive(Debug, Default)]
 pub struct ReplyRoutes {
     len: AtomicUsize,
     held: Mutex<Held>,
 }
 
+#[derive(Debug)]
+struct Entry {
+    route: ReplyRoute,
+    used: Time,
+    lifetime_ms: u64,
+}
+
+impl Entry {
+    fn is_expired(&self, now: Time) -> bool {
+        now >= self.used.plus_millis(self.lifetime_ms)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Held {
-    routes: HashMap<Box<str>, (ReplyRoute, Time)>,
+    routes: HashMap<Box<str>, Entry>,
 
     /// Memory of the routes in bytes, and its reservation in the tenant's account.
     bytes: usize,
@@ -51,8 +68,8 @@ struct Held {
 }
 
 impl Held {
-    fn sweep(&mut self, now: Time) {
-        self.routes.retain(|_, (_, expires)| *expires > now);
+    fn retain(&mut self, stays: impl Fn(&Entry) -> bool) {
+        self.routes.retain(|_, entry| stays(entry));
         self.routes.trim();
         self.bytes = self.routes.keys().map(|subject| held_bytes(subject)).sum();
         let _ = self.reserve(0);
@@ -60,10 +77,10 @@ impl Held {
 
     /// Removes the quarter of the routes that was not used for the longest time. So one walk makes room for many new routes.
     fn forget_oldest(&mut self, now: Time) {
-        let mut ends: Vec<Time> = self.routes.values().map(|(_, expires)| *expires).collect();
-        if !ends.is_empty() {
-            let last = *ends.select_nth_unstable(self.routes.len() / 4).1;
-            self.sweep(last.max(now));
+        let mut uses: Vec<Time> = self.routes.values().map(|entry| entry.used).collect();
+        if !uses.is_empty() {
+            let last = *uses.select_nth_unstable(self.routes.len() / 4).1;
+            self.retain(|entry| entry.used > last && !entry.is_expired(now));
             self.routes.shrink_to(2 * self.routes.len());
         }
     }
@@ -97,8 +114,12 @@ impl ReplyRoutes {
     /// Stores the route of replies to `subject`. A full map first forgets its oldest routes. Returns false if the tenant
     /// still has no memory for it.
     pub fn remember(&self, subject: &str, route: ReplyRoute, now: Time) -> bool {
+        self.remember_for(REPLY_ROUTE_MS, subject, route, now)
+    }
+
+    /// Same as [`Self::remember`], with another lifetime than [`REPLY_ROUTE_MS`].
+    pub(crate) fn remember_for(&self, lifetime_ms: u64, subject: &str, route: ReplyRoute, now: Time) -> bool {
         let mut held = self.held.lock();
-        let expires = now.plus_millis(REPLY_ROUTE_MS);
         if !held.routes.contains_key(subject) {
             if !held.has_room(subject) {
                 held.forget_oldest(now);
@@ -108,7 +129,7 @@ impl ReplyRoutes {
             }
             held.bytes += held_bytes(subject);
         }
-        held.routes.insert(Box::from(subject), (route, expires));
+        held.routes.insert(Box::from(subject), Entry { route, used: now, lifetime_ms });
         self.len.store(held.routes.len(), Ordering::Release);
         true
     }
@@ -116,7 +137,7 @@ impl ReplyRoutes {
     /// Returns the broker that has asked with a reply subject. The route may have expired since the last sweep.
     #[must_use]
     pub fn origin_of(&self, subject: &str) -> Option<BrokerIndex> {
-        self.held.lock().routes.get(subject).map(|(route, _)| route.origin)
+        self.held.lock().routes.get(subject).map(|entry| entry.route.origin)
     }
 
     /// Returns true if there are no routes.
@@ -128,7 +149,7 @@ impl ReplyRoutes {
     #[must_use]
     #[inline]
     pub fn are_awaited(&self, subject: &str, now: Time) -> bool {
-        let is_held = || self.held.lock().routes.get(subject).is_some_and(|(_, expires)| *expires > now);
+        let is_held = || self.held.lock().routes.get(subject).is_some_and(|entry| !entry.is_expired(now));
         !self.is_empty() && is_held()
     }
 
@@ -139,16 +160,16 @@ impl ReplyRoutes {
             return None;
         }
         let mut held = self.held.lock();
-        let (route, expires) = held.routes.get_mut(subject)?;
-        if *expires <= now {
+        let entry = held.routes.get_mut(subject)?;
+        if entry.is_expired(now) {
             held.routes.remove(subject);
             held.routes.trim();
             held.bytes -= held_bytes(subject);
             self.len.store(held.routes.len(), Ordering::Release);
             return None;
         }
-        *expires = now.plus_millis(REPLY_ROUTE_MS);
-        Some(*route)
+        entry.used = now;
+        Some(entry.route)
     }
 
     /// Removes at most [`SWEPT_ENTRIES_MAX`] expired routes. Returns true if more may be left.
@@ -158,7 +179,7 @@ impl ReplyRoutes {
         }
         let held = &mut *self.held.lock();
         let before = held.routes.len();
-        for (subject, _) in held.routes.extract_if(|_, (_, expires)| *expires <= now).take(SWEPT_ENTRIES_MAX) {
+        for (subject, _) in held.routes.extract_if(|_, entry| entry.is_expired(now)).take(SWEPT_ENTRIES_MAX) {
             held.bytes -= held_bytes(&subject);
         }
         let is_left = !held.routes.is_empty() && before - held.routes.len() == SWEPT_ENTRIES_MAX;
@@ -210,6 +231,16 @@ mod tests {
         assert!((0..=last).all(|n| routes.remember(&format!("r{n}"), ROUTE, Time(n))));
         let found = [0, last / 4, last / 4 + 1, last].map(|n| routes.find(&format!("r{n}"), Time(last)).is_some());
         assert_eq!(found, [false, false, true, true]);
+    }
+
+    #[test]
+    fn requests_in_transit_outlast_a_queue_but_displace_no_newer_route() {
+        let routes = ReplyRoutes::default();
+        let last = REPLY_ROUTES_MAX as u64;
+        assert!((1..last).all(|n| routes.remember_for(IN_TRANSIT_MS, &format!("r{n}"), ROUTE, Time(n))));
+        let later = Time::from_millis(4 * REPLY_ROUTE_MS);
+        assert!(routes.remember("new", ROUTE, later) && routes.remember("newer", ROUTE, later));
+        assert_eq!(["r1", "r60000", "new"].map(|subject| routes.are_awaited(subject, later)), [false, true, true]);
     }
 
     #[test]

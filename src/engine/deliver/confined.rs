@@ -95,7 +95,7 @@ pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &M
     // A store answers one session, which needs no record.
     let is_for_clients = message.shown.is_none() && !is_for_home(message.destination.raw().as_str());
     if let Some(region) = confined.region_of(target).filter(|_| is_for_clients) {
-        message.tenant.remember_reply(&request_key(region, reply), ReplyRoute { origin: target, token: 0 }, now);
+        message.tenant.remember_in_transit(&request_key(region, reply), ReplyRoute { origin: target, token: 0 }, now);
     }
 }
 

@@ -33,8 +33,8 @@ pub(crate) fn note(shared: &Shared, tenant: &Tenant, class: Class, handles: &Han
     }
 }
 
-/// Sends the questions that are due. Copies count as lost if their target has not answered for too long. Called about
-/// once a second.
+/// Sends the questions that are due. Copies count as lost if their target is out of reach, and has not answered for
+/// too long. Called about once a second.
 pub(crate) fn tick(shared: &Shared, now: Time) {
     let open = std::mem::take(&mut *shared.open_loss_reports.lock());
     let tenants = shared.tenants();
@@ -69,9 +69,12 @@ pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u6
 fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
     let mut due = Vec::new();
     let mut lost = 0;
+    let routes = Arc::clone(tenant.table().routes());
     tenant.loss_reports().sent(class, |sent| {
         for (target, sent) in sent.iter_mut() {
-            lost += sent.give_up(now);
+            if routes.hop(*target).is_none() {
+                lost += sent.give_up(now);
+            }
             if sent.is_due(now) {
                 due.push(*target);
             }

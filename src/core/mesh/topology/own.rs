@@ -280,7 +280,7 @@ impl Topology {
         if is_up {
             return;
         }
-        let has_waited = own.patience.tick();
+        let has_waited = own.patience.tick(own.rtts.back().copied().unwrap_or(0));
         if !(is_over || has_waited) || self.is_held(key) {
             return;
         }

@@ -7,6 +7,9 @@ use crate::backoff::Backoff;
 use crate::limits::{LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};
 use crate::mesh::edge::Pace;
 
+/// Minimum wait in round trips. On a saturated link, one round trip can exceed the shortest wait.
+const ROUND_TRIPS: u64 = 3;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
     waited_ticks: u32,
@@ -25,9 +28,10 @@ impl Patience {
     }
 
     /// Counts a tick without an agreement. Returns true if the wait is over.
-    pub(super) const fn tick(&mut self) -> bool {
+    pub(super) fn tick(&mut self, rtt_micros: u64) -> bool {
         self.waited_ticks = self.waited_ticks.saturating_add(1);
-        self.waited_ticks >= self.limit_ticks
+        let path_ticks = (rtt_micros.saturating_mul(ROUND_TRIPS) / 1_000_000).min(LINK_PATIENCE_TICKS_MAX.into());
+        self.waited_ticks >= self.limit_ticks && u64::from(self.waited_ticks) >= path_ticks
     }
 
     pub(super) fn note_proposal(&mut self) {

@@ -47,7 +47,7 @@ pub(super) fn admit(
     // Only the answer to a request from the region may enter it, and this broker may be a mere relay of both.
     let is_relayed = targets.any(|target| target != shared.own);
     if let Some(reply) = str::from_utf8(message.reply).ok().filter(|reply| is_relayed && is_reply(reply)) {
-        message.tenant.remember_reply(reply, ReplyRoute { origin, token: message.reply_token.unwrap_or(0) }, now);
+        message.tenant.remember_in_transit(reply, ReplyRoute { origin, token: message.reply_token.unwrap_or(0) }, now);
     }
     true
 }

@@ -5,18 +5,20 @@
 use bytes::{Buf, Bytes};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::{
-    BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX, HANDLES_PER_BROKER_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES,
-    WORK_CONTROL_BYTE, WORK_OPERATION,
+    BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX, HANDLES_PER_BROKER_MAX, LANE_HANDLES_MAX, PRESENCE_COMPARE_MS,
+    SENDER_HANDLE_BYTES, WORK_CONTROL_BYTE, WORK_OPERATION,
 };
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::name::{Label, NodeId};
+use glocal_core::name::{Class, Label, NodeId};
 use glocal_core::quota::work::Work;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
 use glocal_wire::FrameError;
 use glocal_wire::control::{self as wire, Control};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
-use super::{BridgeFault, Lane, Owed, RemoteBroker, RemoteSender, Turn};
+use super::{BridgeFault, Incoming, Lane, Owed, RemoteBroker, RemoteSender, Turn};
 
 impl Lane {
     /// Processes the frames that have waited, then those in `bytes`. Frames for which the turn is too short are kept.
@@ -109,7 +111,7 @@ impl Lane {
     }
 
     fn on_control(&mut self, control: Control, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, ref mut arrivals, .. } = *turn;
+        let Turn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
         match control {
             Control::AnnounceBroker(body) => {
                 let node = NodeId::parse(&body.node).ok();
@@ -154,6 +156,8 @@ impl Lane {
                 let record = Record::Exclusion { edge, seq: body.seq, excluded: body.excluded };
                 arrivals.record(incoming, tenant, origin, body.incarnation, record);
             }
+            // The records that the peer lacks may still wait here, and a whole list would only add to that queue.
+            Control::PresenceSum(_) if is_presence_delayed(incoming, tenant, now) => {}
             Control::PresenceSum(body) => {
                 arrivals.record_of_peer(incoming, tenant, Record::Sum { digest: body.digest });
             }
@@ -185,4 +189,11 @@ fn is_named_well(info: &wire::AnnounceSender) -> bool {
     // Tenant ids have the grammar of labels. The announcing broker has checked that this tenant exists.
     let is_label = |text: &str| Label::parse(text).is_ok();
     is_label(&info.tenant) && [&info.region, &info.agent].into_iter().flatten().all(|text| is_label(text))
+}
+
+/// Returns true if the tenant's records for the peer wait for longer than the interval of the comparisons.
+fn is_presence_delayed(incoming: &Incoming, tenant: &Tenant, now: Time) -> bool {
+    let Some(link) = incoming.shared.link(incoming.edge.key()) else { return false };
+    let since = link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), Class::Ctrl));
+    since.is_some_and(|since| now >= since.plus_millis(PRESENCE_COMPARE_MS))
 }

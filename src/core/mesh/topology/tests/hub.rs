@@ -79,6 +79,18 @@ fn a_calm_edge_comes_up_although_each_answer_takes_five_seconds() {
     let mut mesh = Mesh::new(2, &[[0, 1]]);
     (0..2).for_each(|end| mesh.node(end).set_pace(key(0), Pace::Calm));
     mesh.set(0, true);
+    comes_up_with_late_answers(mesh);
+}
+
+#[test]
+fn a_saturated_edge_comes_up_although_its_round_trip_takes_five_seconds() {
+    let mut mesh = Mesh::new(2, &[[0, 1]]);
+    mesh.set(0, true);
+    (0..2).for_each(|end| mesh.node(end).measured(key(0), 5_000_000));
+    comes_up_with_late_answers(mesh);
+}
+
+fn comes_up_with_late_answers(mut mesh: Mesh) {
     let mut late = VecDeque::from(vec![Vec::new(); 5]);
     for second in 1..=30 {
         late.push_back(mesh.node(1).take(key(0), usize::MAX));

@@ -96,9 +96,25 @@ fn copies_that_wait_for_a_silent_bridge_are_counted_once_after_its_end() {
 }
 
 #[test]
-fn messages_for_a_broker_that_never_answers_count_as_lost() {
+fn copies_that_wait_for_minutes_are_not_lost() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    line.publish(&mut alice, Class::Tele, 1, b"late");
+    for _ in 0..600 {
+        line.now = line.now.plus_millis(1_000);
+        crate::deliver::loss_report::tick(&line.nodes[A].shared, line.now);
+    }
+    line.carry();
+    assert_eq!(messages(&far.read()), ["x.y=late"]);
+    assert_eq!((line.lost(Class::Tele), line.is_settled()), (0, true));
+}
+
+#[test]
+fn messages_for_an_unreachable_broker_count_as_lost() {
     let mut line = Line::losing(0, 2);
     line.cut = true;
+    let edge = line.nodes[A].key(0);
+    line.nodes[A].driver.apply(Command::EdgeDown { edge });
+    line.nodes[A].driver.commit(line.now);
     line.ask(LOSS_REPORT_MS);
     line.ask(LOSS_REPORT_GIVE_UP_MS);
     assert_eq!([line.lost(Class::Live), line.lost(Class::Tele)], [3, 3], "also what had arrived: nobody says so");

@@ -98,3 +98,30 @@ fn a_first_subscriber_gets_a_whole_burst_that_begins_before_its_filter_is_known(
     }
     assert_eq!(received, BURST);
 }
+
+#[test]
+fn presence_is_not_sent_again_while_it_waits_in_a_lane() {
+    use glocal_core::queue::sched::QueuedFrame;
+
+    use crate::shared::link::Handles;
+
+    for (waited_ms, is_sent_again) in [(0, true), (glocal_core::limits::PRESENCE_COMPARE_MS, false)] {
+        let mut line = Line::new();
+        let mut far = line.client(G, "far");
+        far.say(&mut line.nodes[G], subscribe(1, "x.>"));
+        let link = line.nodes[G].link(0);
+        let backlog = || link.inbox().with(|lanes| lanes.sched().backlog_bytes());
+        let before = backlog();
+
+        line.now = line.now.plus_millis(waited_ms);
+        let sum = QueuedFrame::new(encode(&glocal_wire::control::PresenceSum { digest: 0 }.into()).freeze());
+        let node = &line.nodes[A];
+        let (tenant, brokers) = (node.tenant("tenantA").key(), node.shared.brokers());
+        let _ = node
+            .link(0)
+            .inbox()
+            .with(|lanes| lanes.push(tenant, Class::Ctrl, sum, &Handles::default(), &brokers, line.now));
+        line.carry_one(A_TO_G);
+        assert_eq!(backlog() > before, is_sent_again);
+    }
+}
