@@ -243,7 +243,7 @@ fn remark(class: &str, reason: &str) -> &'static str {
     let class = Class::ALL.into_iter().find(|known| known.as_str() == class);
     let reason = DropReason::ALL.iter().find(|known| known.code() == reason);
     match class.zip(reason).map(|(class, reason)| (reason.is_harmless(), reason.harm(class))) {
-        Some((true, _)) => "nothing is lost",
+        Some((true, _)) => "retransmitted",
         Some((_, Harm::Nothing)) => "not owed",
         Some((_, Harm::Refusal)) => "no message is lost",
         Some((_, Harm::Owed)) => "acknowledged, and lost",
@@ -261,7 +261,7 @@ mod tests {
         let class = ClassCounts { class: "bulk".to_owned(), drops, ..ClassCounts::default() };
         let tenant = TenantStatus { tenant: "acme".to_owned(), classes: vec![class], ..TenantStatus::default() };
         assert_eq!(tenant_rows(&tenant)[0][7], "0");
-        let expected = [["acme", "bulk", "2", "unsaid", "nothing is lost"], ["acme", "bulk", "1", "congested", "-"]];
+        let expected = [["acme", "bulk", "2", "unsaid", "retransmitted"], ["acme", "bulk", "1", "congested", "-"]];
         assert_eq!(drop_rows(&tenant), expected);
         assert_eq!([remark("ctrl", "parked"), remark("ctrl", "parked-full")], ["not owed", "acknowledged, and lost"]);
     }

@@ -370,7 +370,10 @@ impl Driver {
             self.shed_at = now.plus_millis(SHED_MS);
             let tenants = self.shared.tenants();
             for link in self.shared.links().iter() {
-                link.inbox().with(|lanes| lanes.shed(&tenants));
+                link.inbox().with(|lanes| {
+                    lanes.shed(&tenants);
+                    lanes.sample_queue(now);
+                });
             }
         }
     }

@@ -1,9 +1,8 @@
-//! Keeps what a broker must remember between two looks at its problems: when its counters grew, since when an edge is full, and the last
+//! Keeps what a broker must remember between two looks at its problems: when its counters grew, and the last
 //! answer of its store.
 
 pub(crate) mod incidents;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::time::Time;
@@ -17,8 +16,6 @@ use crate::streams::recent::Recent;
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     pub(crate) incidents: Mutex<Incidents>,
-    /// Time since which each look has found many bytes waiting, by the name of the edge.
-    pub(crate) busy_edges: Mutex<BTreeMap<String, Time>>,
     /// Missed messages of each copy.
     pub(crate) missed: Recent,
     /// Losses of each queue of MQTT messages for another store.

@@ -28,6 +28,10 @@ use crate::message::encoder::append;
 use crate::message::sender::Sender;
 use crate::shared::link_state::Outbox;
 
+mod saturation;
+
+use saturation::Saturation;
+
 /// One edge with its outgoing queues.
 #[derive(Debug)]
 pub struct Link {
@@ -173,6 +177,9 @@ pub struct EdgeLanes {
     purged: BTreeSet<TenantKey>,
     /// Maximum rate of each tenant at this edge, in bytes per second. It applies in addition to the tenant's own limit.
     tenant_bytes_per_s: Option<u64>,
+    saturation: Saturation,
+    /// Tenant of the last slice with a message.
+    last_served: Option<TenantKey>,
 }
 
 impl Lanes for EdgeLanes {
@@ -195,6 +202,8 @@ impl EdgeLanes {
             sent: HashMap::new(),
             purged: BTreeSet::new(),
             tenant_bytes_per_s: None,
+            saturation: Saturation::default(),
+            last_served: None,
         }
     }
 
@@ -327,11 +336,30 @@ impl EdgeLanes {
         self.count_drops(tenants);
     }
 
+    /// Notes whether frames wait. Must be called about once a second.
+    pub(crate) fn sample_queue(&mut self, now: Time) {
+        self.saturation.sample(self.sched.backlog_bytes() > 0, now);
+    }
+
+    /// Returns the time since which the edge has a standing queue.
+    pub const fn saturated_since(&self) -> Option<Time> {
+        self.saturation.since()
+    }
+
+    /// Returns the one of `tenants` with the most waiting bytes. If the queue is empty, returns the last one that has sent.
+    pub fn busiest(&self, tenants: impl Iterator<Item = TenantKey>) -> Option<TenantKey> {
+        if self.sched.backlog_bytes() == 0 {
+            return self.last_served.map(TenantKey::own);
+        }
+        tenants.max_by_key(|tenant| self.sched.tenant_backlog(*tenant))
+    }
+
     /// Takes the next slice; see [`Hdwrr::next_slice`].
     pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::queue::sched::Slice> {
         let slice = self.sched.next_slice(now, out, &mut self.drops)?;
         if slice.message_bytes > 0 {
             *self.sent.entry(slice.tenant).or_default() += slice.message_bytes as u64;
+            self.last_served = Some(slice.tenant);
         }
         Some(slice)
     }

@@ -47,6 +47,8 @@ catalogue! {
     ConnectionDown in Edge;
     /// Messages wait for an edge.
     EdgeFull in Edge;
+    /// Messages wait long for the acknowledgement of a reachable broker.
+    PathSlow in Edge;
     /// A neighbour has broken the protocol.
     BridgeFault in Edge;
     /// A site does not reach its tenant's home.

@@ -94,10 +94,24 @@ pub(crate) struct OwnCertificate {
 pub(crate) struct Mesh {
     pub(crate) bridge_port: u16,
     pub(crate) own_edges: Vec<OwnEdge>,
+    pub(crate) has_metered_edge: bool,
+    pub(crate) slow_paths: Vec<SlowPath>,
     /// Edges between other brokers that are down, although both ends are in reach.
     pub(crate) far_edges: Vec<KnownEdge>,
     /// Brokers to which the plan has a path, but none that works.
     pub(crate) lost: BTreeSet<String>,
+}
+
+/// Path to a reachable broker whose acknowledgements are late.
+#[derive(Debug)]
+pub(crate) struct SlowPath {
+    pub(crate) tenant: String,
+    pub(crate) target: String,
+    pub(crate) first_edge: String,
+    /// The edges of other brokers, as far as the link state tells.
+    pub(crate) further_edges: Vec<String>,
+    /// Age of the oldest unacknowledged message, in milliseconds.
+    pub(crate) waited_ms: u64,
 }
 
 #[derive(Debug, Default)]

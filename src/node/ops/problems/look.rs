@@ -2,6 +2,7 @@
 
 pub(crate) mod edges;
 mod incidents;
+mod paths;
 mod remarks;
 mod store;
 

@@ -3,10 +3,10 @@
 //! A lost broker is critical only for the one who watches it: the controller, or every broker of a fabric without one. Otherwise one
 //! site that is cut off would turn all others red.
 
-use glocal_core::limits::{PROBLEM_CONNECTING_MS, PROBLEM_LASTING_MS};
+use glocal_core::limits::{PROBLEM_CONNECTING_MS, PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
 use glocal_core::outcome::ClientNames;
 
-use super::facts::{Facts, Outage, OwnEdge, Standing};
+use super::facts::{Facts, Outage, OwnEdge, SlowPath, Standing};
 use super::problem::{Level, Problem, Step, counted};
 use crate::control_queue::KnownEdge;
 use crate::controller::brokers::BrokerState;
@@ -20,6 +20,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
         found.extend(edge.failed.iter().map(|(tenant, outage)| connection_down(facts, edge, tenant, outage)));
         found.extend(edge.filled_by.as_ref().map(|(tenant, full_ms)| full(facts, edge, tenant, *full_ms)));
     }
+    found.extend(facts.mesh.slow_paths.iter().filter_map(|path| slow_path(facts, path)));
     found.extend(far_brokers(facts));
     found.extend(facts.mesh.far_edges.iter().map(|edge| far_edge(facts, edge)));
     found
@@ -64,14 +65,40 @@ fn connection_down(facts: &Facts, edge: &OwnEdge, tenant: &str, outage: &Outage)
 }
 
 fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
-    // Any large file fills a slow link for a moment.
-    let level = if full_ms < PROBLEM_LASTING_MS { Level::Note } else { Level::Warning };
+    let level = level_of_congestion(facts, full_ms);
     let title = format!("Edge {} to {} is full", edge.name, edge.peer);
     let cause = format!(
-        "Most of the waiting bytes are of {tenant}. The link or a cap is too slow. Other tenants keep their shares."
+        "Most of the waiting bytes are of {tenant}. The link is congested, or a cap is too low. Other tenants keep their shares."
     );
     let step = facts.ask(&format!("edges --tenant {tenant}"));
     Problem::new(level, Reason::EdgeFull, title, cause, step).tenant(tenant).since(Some(full_ms / 1000))
+}
+
+/// Returns `None` if the problem of an own edge already names the tenant.
+fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
+    let SlowPath { tenant, target, first_edge, further_edges, waited_ms } = path;
+    let own_edge = facts.mesh.own_edges.iter().find(|edge| edge.name == *first_edge);
+    let suspects = match own_edge.and_then(|edge| edge.filled_by.as_ref()) {
+        Some((filler, _)) if filler == tenant => return None,
+        // The view of one tenant does not show that another one fills the first edge.
+        None if !further_edges.is_empty() && !facts.is_for_one_tenant => further_edges.join(" or "),
+        _ => [std::slice::from_ref(first_edge), further_edges.as_slice()].concat().join(" or "),
+    };
+    let title = format!("Messages of {tenant} for {target} are delayed");
+    let cause = format!("That broker is in reach. Probably edge {suspects} is full, or a receiver there is slow.");
+    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    Some(Problem::new(level_of_congestion(facts, *waited_ms), Reason::PathSlow, title, cause, step).tenant(tenant))
+}
+
+/// Congestion is never critical, and any large file fills a slow link for a moment. It is a warning once publishers can
+/// be refused. A broker with a metered edge waits longer, because each new warning costs a report to the controller.
+const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
+    let grace_ms = if facts.mesh.has_metered_edge && !matches!(facts.standing, Standing::Controller) {
+        PROBLEM_LASTING_MS
+    } else {
+        RELIABLE_WAIT_MS_MAX
+    };
+    if lasted_ms < grace_ms { Level::Note } else { Level::Warning }
 }
 
 /// Returns the problem of the lost brokers that are no neighbours. The problem of its edge already tells of a neighbour.

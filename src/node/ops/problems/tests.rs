@@ -11,7 +11,7 @@ use glocal_core::outcome::{ClientNames, Room};
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::{Backlog, CopyReport, CopyState, Queue, QueueState, RefusalReport};
 
-use super::facts::{Incident, Outage, OwnEdge, Owner, Remark, Standing};
+use super::facts::{Incident, Outage, OwnEdge, Owner, Remark, SlowPath, Standing};
 use super::*;
 use crate::controller::brokers::{BrokerState, BrokerStatus};
 use crate::controller::health::Reason;
@@ -277,4 +277,26 @@ fn the_advice_for_a_store_follows_its_state_and_not_the_words_of_a_refusal() {
     };
     assert!(has_advice("streams of 'acme': in other words", true));
     assert!(!has_advice("streams of 'acme': the key file /streams.redb.key is missing", false));
+}
+
+#[test]
+fn congestion_is_a_warning_that_names_its_edge() {
+    let mut facts = running(Standing::Follower { reaches_controller: true });
+    facts.mesh.own_edges.push(OwnEdge { name: "near".into(), peer: "hq/relay".into(), ..OwnEdge::default() });
+    facts.mesh.slow_paths.push(SlowPath {
+        tenant: "acme".into(),
+        target: "plant/b".into(),
+        first_edge: "near".into(),
+        further_edges: vec!["far".into()],
+        waited_ms: 20_000,
+    });
+    assert_eq!(levels(&facts), [(Level::Warning, Reason::PathSlow)]);
+    assert!(find(&facts).problems[0].text.contains("edge far is full"));
+
+    facts.mesh.own_edges[0].filled_by = Some(("acme".into(), 20_000));
+    assert_eq!(levels(&facts), [(Level::Warning, Reason::EdgeFull)]);
+    assert!(find(&facts).problems[0].text.starts_with("Edge near to hq/relay is full"));
+
+    facts.mesh.has_metered_edge = true;
+    assert_eq!(levels(&facts), []);
 }

@@ -2,15 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::limits::PAGE_SAMPLE_MS_MIN;
-
 use super::super::facts::{Mesh, Outage, OwnEdge};
 use super::View;
 use crate::control_queue::KnownEdge;
 use crate::edges::status::{ConnectionState, EdgeStatus};
-
-/// Queued bytes from which an edge counts as full, if two looks in a row find them.
-const FULL_BYTES: usize = 128 * 1024;
 
 pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
     let context = view.context;
@@ -19,10 +14,11 @@ pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
     let planned = connected(&node, edges.iter());
     let is_far = |edge: &&KnownEdge| edge.ends.iter().all(|end| *end != node && reached.contains(end.as_str()));
     let own_edges: Vec<_> = context.edges.list().iter().map(|status| own_edge(view, status)).collect();
-    context.ops.watch.busy_edges.lock().retain(|name, _| own_edges.iter().any(|edge| edge.name == *name));
     Mesh {
         bridge_port: context.bridges.endpoint.local_addr().map_or(0, |address| address.port()),
         own_edges,
+        has_metered_edge: context.edges.list().iter().any(|status| status.edge().is_metered()),
+        slow_paths: super::paths::slow(view, edges),
         far_edges: edges.iter().filter(|edge| edge.cost.is_none()).filter(is_far).cloned().collect(),
         lost: planned.difference(&reached).map(|broker| (*broker).to_owned()).collect(),
     }
@@ -70,20 +66,11 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
 /// Returns the tenant with most waiting bytes on a full edge, and the milliseconds for which the edge has been full.
 fn filled_by(view: &View<'_>, status: &EdgeStatus) -> Option<(String, u64)> {
     let edge = status.edge();
-    let link = view.context.shared.link(edge.key())?;
-    let largest = link.inbox().with(|lanes| {
-        let sched = lanes.sched();
-        let is_busy = edge.is_up() && sched.backlog_bytes() >= FULL_BYTES;
-        is_busy.then(|| edge.effective().iter().max_by_key(|tenant| sched.tenant_backlog(*tenant))).flatten()
-    });
-    let mut busy_edges = view.context.ops.watch.busy_edges.lock();
-    let Some(largest) = largest else {
-        busy_edges.remove(edge.name().as_str());
-        return None;
-    };
-    let full_ms = view.millis_since(*busy_edges.entry(edge.name().to_string()).or_insert(view.now));
-    let tenant = view.tenants.by_key(largest)?.id();
-    (full_ms >= PAGE_SAMPLE_MS_MIN && view.shows(tenant)).then(|| (tenant.to_string(), full_ms))
+    let link = view.context.shared.link(edge.key()).filter(|_| edge.is_up())?;
+    let since = link.inbox().with(|lanes| lanes.saturated_since())?;
+    let busiest = link.inbox().with(|lanes| lanes.busiest(edge.effective().iter()))?;
+    let tenant = view.tenants.by_key(busiest)?.id();
+    view.shows(tenant).then(|| (tenant.to_string(), view.millis_since(since)))
 }
 
 #[cfg(test)]

@@ -1,0 +1,48 @@
+//! Detects a standing queue at an edge from one sample a second.
+//!
+//! The size of the queue says little: the windows of the reliable classes keep it short, however slow the edge is. So an
+//! edge is saturated while most samples find any frame waiting.
+
+use glocal_core::time::Time;
+
+/// Score from which an edge is saturated. A sample with a queue adds 1, and one without subtracts 2.
+const SCORE_MIN: u8 = 3;
+/// Highest score. A saturation ends after at most half as many samples without a queue.
+const SCORE_MAX: u8 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Saturation {
+    score: u8,
+    since: Option<Time>,
+}
+
+impl Saturation {
+    pub(super) fn sample(&mut self, has_queue: bool, now: Time) {
+        self.score = if has_queue { SCORE_MAX.min(self.score + 1) } else { self.score.saturating_sub(2) };
+        if self.score == 0 {
+            self.since = None;
+        } else if self.score >= SCORE_MIN {
+            self.since.get_or_insert(now);
+        }
+    }
+
+    pub(super) const fn since(&self) -> Option<Time> {
+        self.since
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_standing_queue_is_a_saturation() {
+        for (samples, since) in [("q.q.qq.q.", None), ("qqqqqq.qq..q", Some(Time(2))), ("qqqqqqqqq...", None)] {
+            let mut saturation = Saturation::default();
+            for (at, sample) in (0..).zip(samples.chars()) {
+                saturation.sample(sample == 'q', Time(at));
+            }
+            assert_eq!(saturation.since(), since, "{samples}");
+        }
+    }
+}
