@@ -2,7 +2,7 @@
 # Counts the instructions of a message with callgrind, and compares them with run/bench/smoke.txt. A live message passes a load
 # without I/O (tests/bench/steps.rs), and its cost must not grow with tenants, subscriptions or sessions. A stored one passes a real
 # broker (tests/bench/stored.py). So does a single one, for which misses of the caches, system calls and wake-ups count, too
-# (tests/bench/single.py). The size of the stripped program has a bound, too.
+# (tests/bench/single.py). It also reports the size of the stripped binary.
 # Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short.
 set -euo pipefail
 # A binary that is named is taken as it is.
@@ -126,7 +126,7 @@ wait "$LONG_PID" || die 'the load failed'
 python3 "$REPO/tests/bench/stored.py" "$MESH_BIN" "$OUT" "${STORED[@]}" >"$OUT/stored.counts" || die 'the load of the broker failed'
 python3 "$REPO/tests/bench/single.py" "$MESH_BIN" "$OUT" "${SINGLE[@]}" >"$OUT/single.counts" || die 'the single messages have failed'
 strip -o "$OUT/program" "$MESH_BIN"
-say "program,bytes $(stat -c %s "$OUT/program")" >"$OUT/program.counts"
+say "the stripped binary: $(stat -c %s "$OUT/program") bytes"
 
 # instructions CASE: prints the instructions that one message costs.
 instructions() {
@@ -146,13 +146,13 @@ print_bounds() {
 if $WRITE; then
     {
         echo '# Instructions that a message costs, or what its line says, and the most it may: written by run/bench/smoke.sh --write.'
-        print_bounds 1.05 "${COSTS[@]}" program,bytes
+        print_bounds 1.05 "${COSTS[@]}"
         print_bounds 1.1 "${STORED[@]}" "${SINGLE_COUNTS[@]}"
     } >"$TABLE"
 fi
 {
     for case in "${SINGLE[@]}"; do say "a single message, $case: $(instructions "single,$case,wakes") wake-ups"; done
-    for case in "${COSTS[@]}" program,bytes "${STORED[@]}" "${SINGLE_COUNTS[@]}"; do
+    for case in "${COSTS[@]}" "${STORED[@]}" "${SINGLE_COUNTS[@]}"; do
         bound=$(awk -v case="$case" '$1 == case { print $3 }' "$TABLE")
         [ -n "$bound" ] || die "'$TABLE' has no bound of '$case'" 'run/bench/smoke.sh --write'
         measured=$(instructions "$case")

@@ -3,6 +3,7 @@
 mod applies;
 mod bundles;
 mod cell;
+mod database;
 mod device;
 mod devices;
 mod directories;
@@ -29,18 +30,22 @@ use tempfile::TempDir;
 
 use crate::tidy::root;
 
-/// The release without streams, whose bundles have the first layout.
-const FIRST: &str = "ccba7be";
+/// The released commits, oldest first.
+const RELEASES: &str = include_str!("../samples/releases.txt");
+/// The earlier of the two releases 0.1.0, without streams, whose bundles have the first layout.
+const V0_1_EARLY: &str = "ccba7be";
 /// The first release with streams.
-const SECOND: &str = "5abe148";
+const V0_1: &str = "5abe148";
 /// The first release with buckets, sealing, a controller and cells.
-const THIRD: &str = "b3699769";
+const V0_5: &str = "b3699769";
 /// The first release with sites, grants for requests, MQTT and tunnels.
-const FOURTH: &str = "1dc15fc1";
+const V0_6: &str = "1dc15fc1";
 /// The first release with stored MQTT sessions, backups, rekeys and forwards.
-const FIFTH: &str = "c5ed14a7";
+const V0_7: &str = "c5ed14a7";
 /// The first release with streams at every site, closed tenants, records of usage, readable exports and logins.
-const SIXTH: &str = "80bb7c47";
+const V0_8: &str = "80bb7c47";
+/// The first release with confined sites, origin headers, rules by purpose and the SQL table.
+const V0_9: &str = "2f4f4789";
 
 /// Fields of answers that depend on the time of the question.
 const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
@@ -93,6 +98,10 @@ impl Sample {
         assert!(unpacked.unwrap().success());
     }
 
+    fn is_since(&self, first: &str) -> bool {
+        since(first).contains(&self.release.as_str())
+    }
+
     fn dir(&self) -> &Path {
         self.copy.path()
     }
@@ -103,7 +112,14 @@ impl Sample {
 }
 
 fn releases() -> Vec<String> {
-    saved_text(".", "releases.txt").lines().map(str::to_owned).collect()
+    RELEASES.lines().map(str::to_owned).collect()
+}
+
+/// Returns this release and all later ones.
+fn since(first: &str) -> Vec<&'static str> {
+    let later: Vec<_> = RELEASES.lines().skip_while(|release| *release != first).collect();
+    assert!(!later.is_empty(), "{first} is no release");
+    later
 }
 
 fn saved(release: &str, file: &str) -> PathBuf {

@@ -1,4 +1,4 @@
-"""The fabric of the tutorial: a closed tenant with streams at every site, enrolled devices, a proxy, and records of usage.
+"""The fabric of the tutorial: a closed tenant with a confined site, enrolled devices, a proxy, a SQL table, and usage records.
 
 It is saved twice: as `factory`, and as `restored` after the restore of its controller. tests/it/samples/factory.rs continues both.
 """
@@ -8,6 +8,7 @@ import shutil
 from pathlib import Path
 
 from contents import LARGE
+from database import dumped_database
 from joined import B1, HQ, WithSampleKeys, keys_of_controller
 from sample_keys import key_text, save, write_keys, write_secret
 from support.polling import wait_for
@@ -15,11 +16,12 @@ from support.polling import wait_for
 PORTS = {HQ: 31570, B1: 31580}
 MQTT_PORT = 31587
 PROXY_PORT = 31588
+DATABASE_PORT = 31589
 BOSS = ["--context", "boss"]
 EXPORT_KEY = ["--key-file", "export.key"]
 ENROL = ["enrol", "acme/plant"]
 # The key of the first administrator is random.
-UNSAVED = ["admin", "admin.toml", "admin@*", "agent.key.der", "streams.*"]
+UNSAVED = ["admin", "admin.toml", "admin@*", "agent.key.der", "database", "streams.*"]
 FURTHER_TABLES = """
 [[bucket]]
 name = "files"
@@ -33,6 +35,15 @@ queue = true
 [[consumer]]
 stream = "jobs"
 name = "workers"
+
+[[stream]]
+name = "steps"
+subjects = ["steps.>"]
+
+[[consumer]]
+stream = "steps"
+name = "workers"
+lease = "1h"
 """
 
 
@@ -86,27 +97,39 @@ def enrol_devices(fabric: WithSampleKeys, binary: str) -> None:
 
 
 def publish_through_proxy(fabric: WithSampleKeys, binary: str) -> dict[str, str]:
-    """Stores a reading of each press. Returns their passwords."""
+    """Stores and retains a reading of each press. Returns their passwords."""
     added = fabric.run(binary, "proxy", "add-login", "press-7", "press-8", "--logins", "logins", "--json").stdout
     passwords = {login["name"]: login["password"] for login in map(json.loads, added.splitlines())}
     proxy = fabric.spawn(binary, "proxy", "--mqtt", PROXY_PORT, "--logins", "logins", "--devices", "devices", log="proxy.log")
     for name, password in passwords.items():
         login = ["-h", "127.0.0.1", "-p", PROXY_PORT, "-u", name, "-P", password]
-        fabric.succeeds("mosquitto_pub", *login, "-q", 1, "-t", f"readings/plant/{name}", "-m", 71)
+        fabric.succeeds("mosquitto_pub", *login, "-q", 1, "-r", "-t", f"readings/plant/{name}", "-m", 71)
     proxy.terminate()
     proxy.wait()
     fabric.run(binary, "stream", "get", "readings", "--follow", "--count", len(passwords), *BOSS)
     return passwords
 
 
+def forward_to_database(fabric: WithSampleKeys, binary: str, sample: Path) -> None:
+    """The client `reader` has its permissions from rules by purpose."""
+    fabric.join_agent(binary, fabric.token(binary, "--agent", "acme/hq/reader"), "reader")
+    target = ["--to", f"postgresql://glocal@127.0.0.1:{DATABASE_PORT}/glocal"]
+    login = ["--database-ca", "database/ca.pem", "--database-password-file", "database/password"]
+    with dumped_database(fabric.directory / "database", DATABASE_PORT, sample / "factory.sql.gz"):
+        fabric.run(binary, "forward", "--from", "reader", "--stream", "readings", *target, *login, "--until-empty")
+
+
 def fill_and_export(fabric: WithSampleKeys, binary: str, sample: Path) -> None:
-    """Of three jobs, the first is done."""
+    """Of three jobs, the first is done. Of three steps, the first is unacknowledged, and the second is done."""
     for level in ["info", "debug"]:
         fabric.run(binary, "kv", "put", "config", "level", level, *BOSS)
     (fabric.directory / "numbers").write_text(LARGE)
     fabric.run(binary, "object", "put", "files", "numbers", *BOSS)
     fabric.run(binary, "stream", "put", "jobs.new", "--lines", *BOSS, stdin="first\nsecond\nthird\n")
     fabric.run(binary, "stream", "pull", "jobs", "--count", 1, "--ack", *BOSS)
+    fabric.run(binary, "stream", "put", "steps.new", "--lines", *BOSS, stdin="first\nsecond\nthird\n")
+    fabric.run(binary, "request", "$JS.API.CONSUMER.MSG.NEXT.steps.workers", 1, "--timeout", 30, *BOSS)
+    fabric.run(binary, "stream", "pull", "steps", "--count", 1, "--ack", *BOSS)
     fabric.await_copies(binary, "plant", "boss")
     fabric.run(binary, "export", sample / "factory-export", *BOSS)
 
@@ -134,6 +157,19 @@ def restore_controller(fabric: WithSampleKeys, binary: str, sample: Path) -> Non
     fabric.stop(HQ)
 
 
+def save_paused_bundle(fabric: WithSampleKeys, binary: str, sample: Path) -> None:
+    """Saves the bundle that pauses the site for its removal."""
+    for broker in [HQ, B1]:
+        fabric.start(binary, broker)
+    fabric.succeeds(binary, "fabric", "apply", "--yes", "--wait")
+    fabric.await_copies(binary, "home", "boss")
+    bundle = fabric.directory / HQ / "fabric" / "bundle" / "bundle.glocal"
+    before = bundle.read_bytes()
+    fabric.spawn(binary, "fabric", "remove", "site", "acme", "plant", "--yes", "--force", log="removal.log")
+    wait_for("the site is paused", lambda: bundle.read_bytes() != before)
+    shutil.copy(bundle, sample / "factory-paused.glocal")
+
+
 def make_factory_samples(binary: str, directory: Path, sample: Path) -> None:
     with WithSampleKeys(directory, PORTS) as fabric:
         fabric.kinds = keys_of_controller(binary) | {"export.key": "streams"}
@@ -141,6 +177,9 @@ def make_factory_samples(binary: str, directory: Path, sample: Path) -> None:
         grow(fabric, binary)
         enrol_devices(fabric, binary)
         recorded: dict[str, object] = {"passwords": publish_through_proxy(fabric, binary)}
+        readings = fabric.run(binary, "stream", "get", "readings", "--json", *BOSS).stdout
+        recorded["readings"] = [json.loads(line) for line in readings.splitlines()]
+        forward_to_database(fabric, binary, sample)
         fill_and_export(fabric, binary, sample)
         finish_records(fabric, binary)
         fabric.run(binary, "backup", sample / "factory-hq.backups", *EXPORT_KEY)
@@ -158,3 +197,4 @@ def make_factory_samples(binary: str, directory: Path, sample: Path) -> None:
         restore_controller(fabric, binary, sample)
         # The restore has given the store a random key, so only the other files are saved.
         save(directory, fabric.kinds, sample / "restored", sample / "restored-keys.txt", UNSAVED)
+        save_paused_bundle(fabric, binary, sample)

@@ -6,7 +6,6 @@ Write fabric.toml in its folders fabric, cell, sites and devices first. The prog
 `mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31630.
 """
 
-import gzip
 import json
 import shutil
 import subprocess
@@ -25,6 +24,7 @@ from contents import (
     fill_readings,
     fill_streams,
 )
+from database import dumped_database
 from factory import make_factory_samples
 from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
@@ -131,7 +131,8 @@ def kill_in_checkpoint(mesh, binary, sample):
     is_held, tracer = hold_checkpoints(mesh)
     mesh.run(binary, "stream", "put", "events.older", "first generation", "--context", "bob")
     record_answers(mesh, binary, fill_streams(mesh, binary), sample / "streams.json")
-    # The checkpoint begins 30 s after the first commit.
+    # A quiet store delays its checkpoint. After a write to a segment, the checkpoint begins within 30 s.
+    mesh.run(binary, "stream", "put", "events.filler", "x" * 70_000, "--context", "bob")
     wait_for("a checkpoint begins", is_held)
     mesh.run(binary, "stream", "put", "events.last", LARGE, "--context", "bob")
     # The hub ends only when the tracer has released its thread.
@@ -333,14 +334,8 @@ def make_cell_sample(binary, sample, readings):
         write_keys(DIRECTORY, kinds)
         mesh.apply(binary)
         mesh.add_contexts(binary)
-        database = DIRECTORY / "database"
-        shell(f'free_ports() {{ say {DATABASE_PORT}; }}; postgres_create "$1"', database)
-        try:
+        with dumped_database(DIRECTORY / "database", DATABASE_PORT, sample / "cell.sql.gz"):
             fill_cell(mesh, binary, sample, readings)
-            dump = shell(f"postgres_run pg_dump --host 127.0.0.1 --port {DATABASE_PORT} --username postgres glocal")
-        finally:
-            shell('postgres_stop "$1"', database)
-        (sample / "cell.sql.gz").write_bytes(gzip.compress(dump.encode()))
         save(DIRECTORY, kinds, sample / "cell", sample / "cell-keys.txt", ["database"])
 
 

@@ -71,6 +71,11 @@ def names_of_http(mesh):
         yield from fields(ask(method, path, body), f"json http {request} $")
 
 
+def has_confined_sites(joined: Joined, binary: str) -> bool:
+    """Returns true from release 0.9.0 on."""
+    return "confine_sites" in joined.run(binary, "tenant", "example", check=False).stdout
+
+
 def routes_of_controller(joined, binary):
     """Yields each route that answers, with the fields of its answer."""
     keys = joined.directory / "contexts" / "keys"
@@ -119,6 +124,8 @@ def routes_of_controller(joined, binary):
         for agent, method, path in [(boss, "GET", "usage"), (broker, "GET", "node/usage"), (broker, "POST", "returns")]:
             if ask(agent, method, f"/glocal/v1/{path}")[0] not in (404, 405):
                 yield f"route controller {method} /glocal/v1/{path}"
+    if has_confined_sites(joined, binary):
+        yield from names("GET /glocal/v1/enrolled", boss, "GET", "/glocal/v1/enrolled?region=hq&name=boss")
     # Its body must be signed, so the refusal shows that the route exists.
     if ask(boss, "POST", "/glocal/v1/tenant", "unsigned")[0] not in (404, 405):
         yield "route controller POST /glocal/v1/tenant"

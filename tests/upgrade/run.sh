@@ -110,6 +110,7 @@ verify 'earlier brokers and clients work throughout a rekey' env "MESH_BIN=$TODA
 verify 'a home and a site of two releases keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[4]}" "$TODAY"
 verify "brokers and clients of 0.7.0 accept today's chains" env "MESH_BIN=$TODAY" tests/upgrade/chain.sh "$CACHE/glocal-${RELEASES[4]}"
 verify 'stores of 0.8.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[5]}" "$TODAY"
+verify 'stores of 0.9.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[6]}" "$TODAY"
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today

@@ -3,7 +3,7 @@
 use glocal_core::access::bundle::Bundle;
 use glocal_fabric::{Action, Applied, Plan, apply_at, bundle};
 
-use super::{FIRST, FOURTH, Sample};
+use super::{Sample, V0_1_EARLY, V0_6};
 
 impl Sample {
     /// Applies a plan without the root key. Checks that no key or certificate is written.
@@ -31,7 +31,7 @@ fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
         let renewed = sample.contents("nodes/global-hub/state/bundle.glocal").head().version;
         assert!(before.head().version < renewed && renewed < applied.bundle_version, "{}", sample.release);
         let mut differences = glocal_fabric::diff::diff(&before, &sample.contents("bundle/bundle.glocal"));
-        if sample.release == FIRST {
+        if sample.release == V0_1_EARLY {
             assert!(applied.warnings.concat().contains("upgrade the brokers"), "{:?}", applied.warnings);
             // Its bundles lack the addresses for NATS clients.
             differences.retain(|line| !line.starts_with("~ node "));
@@ -47,7 +47,7 @@ fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
 #[test]
 fn a_new_site_gets_a_generation_above_that_of_a_removed_one() {
     for (has_file, generation) in [(true, 2), (false, 1)] {
-        let sample = Sample::further(FOURTH, "sites");
+        let sample = Sample::further(V0_6, "sites");
         if !has_file {
             std::fs::remove_file(sample.path("bundle/stores")).unwrap();
         }
@@ -62,7 +62,7 @@ fn a_new_site_gets_a_generation_above_that_of_a_removed_one() {
 
 #[test]
 fn a_section_of_the_first_layout_stays_in_force_until_its_successor_arrives() {
-    let sample = Sample::of(FIRST);
+    let sample = Sample::of(V0_1_EARLY);
     let held = sample.holding("nodes/west-broker/state/bundle.glocal");
     sample.apply(&std::fs::read_to_string(sample.path("fabric.toml")).unwrap());
     let next = sample.bundle_file("nodes/west-broker/bundle.glocal");

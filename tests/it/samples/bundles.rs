@@ -12,7 +12,7 @@ use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{FIFTH, FIRST, FOURTH, SECOND, SIXTH, Sample, THIRD, saved};
+use super::{Sample, V0_1, V0_1_EARLY, V0_5, V0_6, V0_7, V0_8, V0_9, saved, since};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
@@ -32,7 +32,7 @@ impl Sample {
     }
 
     fn has_vault(&self) -> bool {
-        ![FIRST, SECOND].contains(&self.release.as_str())
+        self.is_since(V0_5)
     }
 
     fn key(&self, certificate: &str) -> KeyId {
@@ -109,13 +109,13 @@ fn heads_have_the_contents_of_the_plan() {
             assert_eq!(entry.issuers, [sample.issuer(entry.node.region().as_str()).key]);
         }
         let nats_port = head.nodes[1].clients.nats.as_ref().map(|address| address.port());
-        assert_eq!(nats_port, (sample.release != FIRST).then_some(31403));
+        assert_eq!(nats_port, (sample.release != V0_1_EARLY).then_some(31403));
     }
 }
 
 #[test]
 fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
-    let sample = Sample::of(FIRST);
+    let sample = Sample::of(V0_1_EARLY);
     let mut forms: Vec<_> = sample.bundle_file("bundle/bundle.glocal").pieces.iter().map(|p| p.bytes[0]).collect();
     forms.sort_unstable();
     assert_eq!(forms, [1, 1, 2, 3]);
@@ -138,7 +138,7 @@ fn sections_of_the_first_layout_have_the_contents_of_the_plan() {
 
 #[test]
 fn sections_of_the_second_layout_have_the_contents_of_the_plan() {
-    for release in [SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_1) {
         has_the_sections_of_the_second_layout(&Sample::of(release));
     }
 }
@@ -169,14 +169,14 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
         consumers_max: 50,
         ..StreamTerms::new(node("global/hub"))
     });
-    if [FOURTH, FIFTH, SIXTH].contains(&sample.release.as_str()) {
+    if sample.is_since(V0_6) {
         acme.grants.insert(1, grant("prices", "beta", "request", "prices.>"));
         let broker = StreamTerms::new(node("west/broker"));
         let terms = StreamTerms { stream_bytes: 32 * MIB, streams_max: 10, consumers_max: 30, ..broker };
         acme.set_sites(vec![Site { name: SiteName::parse("plant").unwrap(), terms }]);
         assert_eq!(sample.section("acme").critical_types(), [5]);
     }
-    if [FIFTH, SIXTH].contains(&sample.release.as_str()) {
+    if sample.is_since(V0_7) {
         acme.set_mqtt(Some(MqttTerms::default()));
     }
     assert_eq!(sample.section("acme"), acme);
@@ -185,7 +185,7 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
 
 #[test]
 fn a_stored_bundle_keeps_changes_of_administrators_and_awaited_sections() {
-    for release in [SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_1) {
         has_the_change_of_lena(&Sample::of(release));
     }
 }
@@ -218,10 +218,10 @@ fn each_broker_has_its_sections_before_and_after_a_renewal() {
 
 #[test]
 fn sections_with_extensions_have_the_contents_of_the_plan() {
-    for release in [THIRD, FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_5) {
         has_own_cas_members_and_cells(release);
     }
-    let gamma = Sample::further(FOURTH, "sites").section("gamma");
+    let gamma = Sample::further(V0_6, "sites").section("gamma");
     assert_eq!(gamma.excluded_brokers(), [node("east/broker")].into());
 }
 
@@ -247,7 +247,7 @@ fn has_own_cas_members_and_cells(release: &str) {
 
 #[test]
 fn the_extensions_6_to_11_have_the_contents_of_the_plan() {
-    for release in [FIFTH, SIXTH] {
+    for release in since(V0_7) {
         has_the_extensions_6_to_11(release);
     }
 }
@@ -277,15 +277,31 @@ fn has_the_extensions_6_to_11(release: &str) {
 }
 
 #[test]
+fn a_site_stays_paused_for_its_removal() {
+    let file = glocal_fabric::bundle::read(&saved(V0_9, "factory-paused.glocal")).unwrap();
+    let bundle = glocal_fabric::bundle::unverified(&file).unwrap();
+    let end = bundle.section("acme").unwrap().pause_of(&SiteName::parse("plant").unwrap()).unwrap();
+    assert!((0..=120).contains(&(end.0 - Sample::of(V0_9).now.0)), "{end:?}");
+}
+
+#[test]
+fn the_extensions_13_and_14_have_the_contents_of_the_plan() {
+    let beta = Sample::further(V0_9, "devices").section("beta");
+    assert!(beta.mqtt().is_none());
+    assert_eq!([beta.retained().percent, beta.retained().agent_percent], [15, 35]);
+    assert!(beta.confines_sites());
+}
+
+#[test]
 fn a_tenant_that_the_plan_has_closed_allows_nothing() {
-    let rules = Sample::further(SIXTH, "devices").section("gamma").rules;
+    let rules = Sample::further(V0_8, "devices").section("gamma").rules;
     let rules: Vec<_> = rules.iter().map(|rule| (rule.deny, rule.write, rule.filter.as_str())).collect();
     assert_eq!(rules, [(false, false, "$JS.FC.NOBODY"), (false, true, "$JS.FC.NOBODY")]);
 }
 
 #[test]
 fn retired_cas_stay_known_as_stolen() {
-    let file = glocal_fabric::bundle::read(&saved(SIXTH, "rekey-stolen.glocal")).unwrap();
+    let file = glocal_fabric::bundle::read(&saved(V0_8, "rekey-stolen.glocal")).unwrap();
     let bundle = glocal_fabric::bundle::unverified(&file).unwrap();
     let stolen: Vec<_> = bundle.section("acme").unwrap().revocations.iter().filter_map(Revocation::stolen_ca).collect();
     assert_eq!(stolen.len(), 2, "one for each region");

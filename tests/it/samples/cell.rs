@@ -1,58 +1,16 @@
 //! A broker takes over the restored dump of a cell, and gives the answers that its release gave.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use serde_json::Value;
 
+use super::database::Database;
 use super::device::Port;
 use super::running::Running;
-use super::{FIFTH, FOURTH, SIXTH, Sample, THIRD, assert_keeps, features, large_value, saved, saved_json, sessions};
-use crate::tidy::root;
+use super::{Sample, V0_5, V0_6, V0_7, V0_8, V0_9, assert_keeps, features, large_value, saved_json, sessions};
 
 const TURN_PORT: u16 = 31459;
+const DATABASE_PORT: u16 = 31456;
 const MQTT_PORT: u16 = 31457;
 const STATE: &str = "nodes/east-broker/state";
-
-/// The broker verifies the server's certificate at the sample's time, so `openssl` gets that clock, too.
-const RESTORE: &str = r#"
-    openssl() { "$REPO/run/faketime.sh" -f "$OFFSET" openssl "$@"; }
-    postgres_create "$DB" 'fsync = off'
-    gzip --decompress <"$DUMP" | postgres_psql "$DB" glocal >/dev/null
-    postgres_url "$DB""#;
-
-/// A PostgreSQL server, which ends with this value.
-struct Server {
-    dir: PathBuf,
-    offset_s: i64,
-}
-
-impl Server {
-    fn shell(&self, script: &str) -> Command {
-        let mut command = Command::new("bash");
-        command.arg("-c").arg(format!("set -eo pipefail; source run/lib.sh; source run/lib/postgres.sh\n{script}"));
-        command.current_dir(root()).env("DB", &self.dir).env("OFFSET", format!("{:+}", self.offset_s - 60));
-        command
-    }
-
-    /// Starts the server with the dump, and returns its URL.
-    fn restore(&self, release: &str) -> String {
-        let output = self.shell(RESTORE).env("DUMP", saved(release, "cell.sql.gz")).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
-    }
-
-    fn schema(&self) -> String {
-        let query = r#"postgres_psql "$DB" glocal --command 'SELECT version FROM glocal_owner'"#;
-        String::from_utf8(self.shell(query).output().unwrap().stdout).unwrap().trim().to_owned()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.shell(r#"postgres_stop "$DB" immediate"#).status();
-    }
-}
 
 fn request(cell: &Running, subject: &str, body: &str) -> String {
     cell.text(&["request", subject, body, "--raw", "--timeout", "60", "--context", "alice"])
@@ -60,22 +18,22 @@ fn request(cell: &Running, subject: &str, body: &str) -> String {
 
 #[test]
 fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample() {
-    for (release, schema) in [(THIRD, "1"), (FOURTH, "2"), (FIFTH, "3"), (SIXTH, "3")] {
+    for (release, schema) in [(V0_5, "1"), (V0_6, "2"), (V0_7, "3"), (V0_8, "3"), (V0_9, "3")] {
         let mut cell = Running::new(Sample::further(release, "cell"), TURN_PORT);
-        let server = Server { dir: cell.sample.path("database"), offset_s: cell.offset_s };
-        let store = format!("stream_store={}", server.restore(release));
-        assert_eq!(server.schema(), schema);
+        let database = Database::restore(&cell, "cell.sql.gz", DATABASE_PORT);
+        let store = format!("stream_store={}", database.url);
+        assert_eq!(database.query("SELECT version FROM glocal_owner"), schema);
         cell.start(&["-c", "nodes/east-broker/node.toml", "-D", &store]);
         cell.await_success(&["stream", "list", "--context", "alice"]);
 
-        if release != THIRD {
+        if release != V0_5 {
             features::have_their_contents(&cell, &saved_json(release, "cell-features.json"));
         }
         has_its_contents_and_continues(&cell);
-        if release != THIRD {
+        if release != V0_5 {
             features::a_local_source_continues(&cell);
         }
-        if [FIFTH, SIXTH].contains(&release) {
+        if cell.sample.is_since(V0_7) {
             let port = Port { mesh: &cell, number: MQTT_PORT, agent: "alice" };
             sessions::continue_at(port, "home", &saved_json(release, "cell-devices.json"));
         }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::device::Port;
 use super::running::Running;
-use super::{FIFTH, SIXTH, Sample, saved, saved_json, sessions};
+use super::{Sample, V0_7, saved, saved_json, sessions, since};
 
 const TURN_PORT: u16 = 31529;
 const HOME_MQTT_PORT: u16 = 31527;
@@ -21,7 +21,7 @@ const SITE_STATE: &str = "nodes/east-broker/state";
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn stored_sessions_continue_from_stores_exports_and_backups() {
-    for release in [FIFTH, SIXTH] {
+    for release in since(V0_7) {
         continue_from_stores_exports_and_backups(release);
     }
 }
@@ -94,7 +94,7 @@ fn have_their_sessions(mesh: &Running, state_dirs: [&str; 2]) {
     sessions::retains(home, "plant/state", "on");
     sessions::retains(site, "home/state", "on");
 
-    if mesh.sample.release != FIFTH {
+    if mesh.sample.release != V0_7 {
         sessions::owed_values_arrive(home, "home");
     }
 

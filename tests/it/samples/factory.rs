@@ -6,43 +6,53 @@ use std::process::Command;
 use glocal_fabric::pki;
 use serde_json::Value;
 
+use super::database::Database;
 use super::running::Running;
-use super::{SIXTH, Sample, assert_keeps, large_value, saved, saved_json};
+use super::{Sample, V0_8, V0_9, assert_keeps, large_value, saved, saved_json, since};
 use crate::support::eventually_blocking;
 
 const TURN_PORT: u16 = 31579;
 const PROXY_PORT: &str = "31588";
+const SITE_ADDRESS: &str = "127.0.0.1:31580";
+const DATABASE_PORT: u16 = 31589;
 
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_factory_continues_at_the_time_of_the_sample() {
-    let mut fabric = unpacked("factory");
+    for release in since(V0_8) {
+        continues(unpacked(release, "factory"));
+        a_restored_controller_keeps_its_revocation(unpacked(release, "restored"));
+        backups_have_their_contents(sample(release, "factory"));
+    }
+}
+
+fn continues(mut fabric: Running) {
     usage_has_its_figures(&fabric);
     start_both(&mut fabric);
-    assert_keeps(&recorded("tenant"), &fabric.json(&["tenant", "show"]), "tenant show");
+    assert_keeps(&recorded(&fabric, "tenant"), &fabric.json(&["tenant", "show"]), "tenant show");
     fabric.text(&["tenant", "diff", "acme.toml"]);
     assert!(fabric.error(&["whoami", "--context", "thief"]).contains("revoked"));
     logins_work_in_the_closed_tenant(&mut fabric);
     definitions_reach_the_site(&fabric);
+    if fabric.sample.is_since(V0_9) {
+        the_site_stays_confined(&fabric);
+        the_table_gets_each_reading_once(&fabric);
+    }
     devices_are_renewed_in_their_forms(&mut fabric);
-    drop(fabric);
-
-    a_restored_controller_keeps_its_revocation(unpacked("restored"));
-    backups_have_their_contents(sample("factory"));
 }
 
-fn recorded(name: &str) -> Value {
-    saved_json(SIXTH, "factory.json")[name].take()
+fn recorded(fabric: &Running, name: &str) -> Value {
+    saved_json(&fabric.sample.release, "factory.json")[name].take()
 }
 
-fn sample(name: &str) -> Running {
-    let fabric = Running::new(Sample::further(SIXTH, name), TURN_PORT);
+fn sample(release: &str, name: &str) -> Running {
+    let fabric = Running::new(Sample::further(release, name), TURN_PORT);
     fabric.text(&["context", "use", "boss"]);
     fabric
 }
 
-fn unpacked(name: &str) -> Running {
-    let fabric = sample(name);
+fn unpacked(release: &str, name: &str) -> Running {
+    let fabric = sample(release, name);
     fabric.sample.unpack("factory-hq", "hq");
     fabric.sample.unpack("factory-b1", "b1");
     fabric
@@ -58,13 +68,13 @@ fn start_both(fabric: &mut Running) {
 
 /// The controller has its own open record, and a finished and an open one of the site.
 fn usage_has_its_figures(fabric: &Running) {
-    assert_keeps(&recorded("usage"), &fabric.json(&["usage", "--by", "broker"]), "usage");
+    assert_keeps(&recorded(fabric, "usage"), &fabric.json(&["usage", "--by", "broker"]), "usage");
     assert_eq!(fabric.json(&["usage", "--here", "--dir", "b1"])["rows"][0]["accepted_messages"], 2);
 }
 
 fn logins_work_in_the_closed_tenant(fabric: &mut Running) {
     fabric.spawn(&["proxy", "--mqtt", PROXY_PORT, "--logins", "logins", "--devices", "devices"]);
-    let passwords = recorded("passwords");
+    let passwords = recorded(fabric, "passwords");
     let is_accepted = |password_of: &str, topic: &str| {
         let mut publish = Command::new("mosquitto_pub");
         publish.args(["-h", "127.0.0.1", "-p", PROXY_PORT, "-V", "5", "-q", "1", "-t", topic, "-m", "72"]);
@@ -88,6 +98,26 @@ fn definitions_reach_the_site(fabric: &Running) {
     });
     fabric.text(&["kv", "put", "config", "level", "warn"]);
     fabric.await_output(&["kv", "get", "config", "level", "--site", "plant"], |value| value.trim() == "warn");
+}
+
+/// A confined site refuses clients of other regions, even the administrator.
+fn the_site_stays_confined(fabric: &Running) {
+    let error = fabric.error(&["whoami", "--server", SITE_ADDRESS]);
+    assert!(error.contains("confine"), "{error}");
+}
+
+/// The release has forwarded two of the three readings, as a client with rules by purpose.
+fn the_table_gets_each_reading_once(fabric: &Running) {
+    let database = Database::restore(fabric, "factory.sql.gz", DATABASE_PORT);
+    let command = ["forward", "--from", "reader", "--stream", "readings", "--to", &database.url, "--until-empty"];
+    let login = ["--database-ca", "database/ca.pem", "--database-password-file", "database/password"];
+    let forward = || fabric.json_lines(&[&command[..], &login].concat());
+    assert_eq!(forward().as_array().unwrap().last().unwrap()["forwarded"], 1);
+    // The table ignores these duplicates only if their times and ids are those of the release.
+    fabric.text(&["stream", "seek", "readings", "1", "--consumer", "forward-sql"]);
+    forward();
+    let rows = database.query("SELECT seq, site, sender, body FROM glocal_json ORDER BY seq");
+    assert_eq!(rows, "1|plant|acme/plant/press-7|71\n2|plant|acme/plant/press-8|71\n3|plant|acme/plant/press-7|72");
 }
 
 /// A renewal is due after two thirds of 90 days.
@@ -137,7 +167,8 @@ fn a_restored_controller_keeps_its_revocation(mut fabric: Running) {
 fn backups_have_their_contents(mut fabric: Running) {
     for (backup, broker) in [("factory-hq.backups", "hq"), ("factory-b1.backup", "b1")] {
         std::fs::remove_dir_all(fabric.sample.path(broker)).unwrap();
-        fabric.text(&["restore", saved(SIXTH, backup).to_str().unwrap(), "--key-file", "export.key", "--dir", broker]);
+        let backup = saved(&fabric.sample.release, backup);
+        fabric.text(&["restore", backup.to_str().unwrap(), "--key-file", "export.key", "--dir", broker]);
     }
     start_both(&mut fabric);
     has_the_stored_data(&fabric);
@@ -147,8 +178,22 @@ fn backups_have_their_contents(mut fabric: Running) {
 /// The tenant `beta` of another fabric takes the files.
 pub(super) fn its_export_is_imported(fabric: &Running) {
     fabric.await_success(&["stream", "list", "--context", "boss"]);
-    fabric.text(&["import", saved(SIXTH, "factory-export").to_str().unwrap(), "--context", "boss"]);
+    let export = saved(&fabric.sample.release, "factory-export");
+    fabric.text(&["import", export.to_str().unwrap(), "--context", "boss"]);
     has_the_stored_data(fabric);
+    if fabric.sample.is_since(V0_9) {
+        has_the_additions_of_export_format_2(fabric);
+    }
+}
+
+/// The first step was delivered and not acknowledged, and the second one was acknowledged.
+fn has_the_additions_of_export_format_2(fabric: &Running) {
+    let text = |words: &[&str]| fabric.text(&[words, &["--context", "boss"]].concat());
+    for step in ["first", "third"] {
+        assert_eq!(text(&["stream", "pull", "steps", "--wait", "60s", "--raw", "--ack"]), step);
+    }
+    assert!(text(&["stream", "get", "readings", "1", "--json"]).contains("beta/plant/press-7"));
+    assert!(text(&["stream", "get", "MQTT_retained"]).contains("readings.plant.press-8 71"));
 }
 
 fn has_the_stored_data(fabric: &Running) {
@@ -157,4 +202,15 @@ fn has_the_stored_data(fabric: &Running) {
     assert_eq!(text(&["stream", "pull", "jobs", "--wait", "60s", "--raw"]), "second");
     assert_eq!(text(&["kv", "get", "config", "level"]).trim(), "debug");
     assert_eq!(text(&["object", "get", "files", "numbers", "--output", "-"]), large_value());
+    if fabric.sample.is_since(V0_9) {
+        readings_keep_their_origins(fabric);
+    }
+}
+
+fn readings_keep_their_origins(fabric: &Running) {
+    let today = fabric.json_lines(&["stream", "get", "readings", "--context", "boss"]);
+    for (index, reading) in recorded(fabric, "readings").as_array().unwrap().iter().enumerate() {
+        assert_eq!(today[index]["origin"]["site"], "plant");
+        assert_keeps(&reading["origin"], &today[index]["origin"], "origin");
+    }
 }

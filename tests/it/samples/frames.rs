@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use glocal_wire::control::Control;
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
-use super::{FIRST, releases, saved_text, unhex};
+use super::{V0_1_EARLY, releases, saved_text, unhex};
 use crate::tidy::text;
 
 const LIMITS: FrameLimits = FrameLimits::open(1024 * 1024);
@@ -27,7 +27,7 @@ fn examples(text: &str) -> impl Iterator<Item = &str> {
 /// The tests of `glocal-wire` compare each line of today's files with its values.
 #[test]
 fn example_bytes_are_only_added() {
-    for release in releases().iter().filter(|release| *release != FIRST) {
+    for release in releases().iter().filter(|release| *release != V0_1_EARLY) {
         for (sample, today) in [("frames.txt", "src/wire/golden/v1.txt"), ("nats.txt", "src/wire/nats/golden.txt")] {
             let today = text(today).unwrap();
             for line in examples(&saved_text(release, sample)) {
@@ -40,7 +40,7 @@ fn example_bytes_are_only_added() {
 #[test]
 fn frames_of_the_first_release_decode_unless_they_are_retired() {
     let today = text("src/wire/golden/v1.txt").unwrap();
-    for line in examples(&saved_text(FIRST, "frames.txt")) {
+    for line in examples(&saved_text(V0_1_EARLY, "frames.txt")) {
         let (name, hex) = line.split_once(' ').unwrap();
         let bytes = unhex(hex);
         if name.starts_with("slice-") {

@@ -3,7 +3,7 @@
 use glocal_node::config::Config;
 
 use super::running::{Running, move_paths};
-use super::{FIFTH, FOURTH, SIXTH, Sample, THIRD, assert_keeps, factory, saved_json};
+use super::{Sample, V0_5, V0_6, V0_8, assert_keeps, factory, saved_json, since};
 
 const TURN_PORT: u16 = 31439;
 
@@ -34,14 +34,14 @@ fn tokens_keep_their_states(fabric: &Running) {
 
 #[test]
 fn a_joined_fabric_continues_at_the_time_of_the_sample() {
-    for release in [THIRD, FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_5) {
         continues(Running::new(Sample::further(release, "joined"), TURN_PORT));
     }
 }
 
 #[test]
 fn a_joined_broker_keeps_the_address_of_its_tunnel() {
-    let sample = Sample::further(FOURTH, "joined");
+    let sample = Sample::further(V0_6, "joined");
     move_paths(&sample);
     let config = Config::load(&sample.path("b1/node.toml"), &[], []).unwrap().config;
     let tunnels: Vec<_> = config.fetched_tunnels.iter().map(|(edge, address)| format!("{edge} {address}")).collect();
@@ -59,7 +59,7 @@ fn continues(mut fabric: Running) {
     assert!(fabric.error(&["whoami", "--context", "thief"]).contains("revoked"));
 
     tokens_keep_their_states(&fabric);
-    if fabric.sample.release == SIXTH {
+    if fabric.sample.is_since(V0_8) {
         factory::its_export_is_imported(&fabric);
     }
 

@@ -7,7 +7,7 @@ use glocal_fabric::pki;
 use serde_json::Value;
 
 use super::running::Running;
-use super::{FIFTH, SIXTH, Sample, saved};
+use super::{Sample, V0_7, saved, since};
 use crate::support::eventually_blocking;
 
 const TURN_PORT: u16 = 31549;
@@ -17,7 +17,7 @@ const DAY_S: i64 = 86_400;
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_rekey_is_finished_at_the_time_of_the_sample() {
-    for release in [FIFTH, SIXTH] {
+    for release in since(V0_7) {
         let sample = || Running::new(Sample::further(release, "rekey"), TURN_PORT);
         the_others_follow(sample());
         an_interrupted_finish_is_completed(sample());

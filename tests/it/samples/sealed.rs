@@ -2,7 +2,7 @@
 
 use glocal_client::{ConnectOptions, OpenError, PemSource, Sealer};
 
-use super::{FIFTH, FOURTH, SIXTH, Sample, THIRD, saved};
+use super::{Sample, V0_5, saved, since};
 
 fn sealer(sample: &Sample, agent: &str) -> Sealer {
     let file = |name: String| PemSource::File(sample.path(&name));
@@ -14,7 +14,7 @@ fn sealer(sample: &Sample, agent: &str) -> Sealer {
 
 #[test]
 fn an_envelope_opens_for_its_recipients() {
-    for release in [THIRD, FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_5) {
         opens_only_for_its_recipients(release);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::features::{self, await_last, is_redriven, pull, put};
 use super::running::Running;
-use super::{FIFTH, FOURTH, SIXTH, Sample, large_value, saved, saved_json};
+use super::{Sample, V0_6, large_value, saved, saved_json, since};
 
 const TURN_PORT: u16 = 31479;
 const MQTT_PORT: u16 = 31487;
@@ -13,7 +13,7 @@ const STORES: [(&str, &str); 2] = [("sites-home", HOME_STATE), ("sites-plant", S
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_home_and_a_site_continue_at_the_time_of_the_sample() {
-    for release in [FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_6) {
         continue_with_stores_and_exports(release);
     }
 }

@@ -20,7 +20,7 @@ use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
 
-use super::{FIFTH, FOURTH, SECOND, SIXTH, Sample, THIRD, assert_keeps, large_value, saved, saved_json};
+use super::{Sample, V0_1, V0_5, V0_6, V0_7, V0_8, V0_9, assert_keeps, large_value, saved, saved_json, since};
 use crate::fixtures::tenant;
 
 const TENANT: TenantKey = TenantKey(0);
@@ -60,7 +60,7 @@ struct Site {
 
 impl Site {
     fn stored(id: &str) -> Self {
-        Self::open(Sample::of(SECOND), HUB_STATE, id)
+        Self::open(Sample::of(V0_1), HUB_STATE, id)
     }
 
     /// Opens a store with a log and segments. `end` is `stopped` or `killed`.
@@ -104,7 +104,7 @@ impl Site {
         let mut home = Home::default();
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
         // Since 0.7.0, a schedule names its publisher. Earlier ones must run without any rights.
-        if [FIFTH, SIXTH].contains(&sample.release.as_str()) {
+        if sample.is_since(V0_7) {
             home.set_rights(TENANT, Arc::new(Everything));
         }
         Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }
@@ -224,13 +224,13 @@ async fn a_database_has_its_contents_and_continues() {
 
 #[tokio::test]
 async fn an_export_has_its_contents_and_continues() {
-    has_the_recorded_contents_and_continues(Site::imported(SECOND).await).await;
+    has_the_recorded_contents_and_continues(Site::imported(V0_1).await).await;
 }
 
 #[tokio::test]
 async fn a_store_with_log_and_segments_continues_after_a_stop_and_after_a_kill() {
     let ends = |release| [(release, "stopped"), (release, "killed")];
-    for (release, end) in [THIRD, FOURTH, FIFTH, SIXTH].into_iter().flat_map(ends) {
+    for (release, end) in since(V0_5).into_iter().flat_map(ends) {
         has_the_recorded_contents_and_continues(Site::unpacked(release, end, "acme")).await;
         let last_answered = Site::unpacked(release, end, "beta").last_payload("events", "events.last").await;
         assert_eq!(last_answered.unwrap(), large_value().as_bytes(), "{release} {end}");
@@ -252,7 +252,7 @@ fn start_of_second_generation(log: &[u8]) -> usize {
 /// Each message is lost with its generation, so no checkpoint has stored it.
 #[tokio::test]
 async fn both_generations_of_a_log_are_replayed() {
-    for release in [FOURTH, FIFTH, SIXTH] {
+    for release in since(V0_6) {
         replays_both_generations(release).await;
     }
 }
@@ -276,7 +276,7 @@ async fn replays_both_generations(release: &str) {
 
 #[tokio::test]
 async fn exports_of_the_versions_2_and_4_have_their_contents_and_continue() {
-    for (release, version) in [(THIRD, 2), (FOURTH, 2), (FIFTH, 4), (SIXTH, 4)] {
+    for (release, version) in [(V0_5, 2), (V0_6, 2), (V0_7, 4), (V0_8, 4), (V0_9, 4)] {
         let start = format!("glocal-streams-{version}");
         assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(start.as_bytes()));
         has_the_recorded_contents_and_continues(Site::imported(release).await).await;
@@ -292,13 +292,13 @@ async fn another_tenant_has_its_own_stream_of_the_same_name() {
 async fn the_samples_have_every_kind_of_row() {
     let sites = [
         (Site::stored("acme"), Kind::Schedule),
-        (Site::imported(SECOND).await, Kind::Schedule),
-        (Site::unpacked(THIRD, "stopped", "acme"), Kind::Summary),
-        (Site::unpacked(THIRD, "killed", "acme"), Kind::Summary),
-        (Site::imported(THIRD).await, Kind::Summary),
-        (Site::unpacked(FOURTH, "stopped", "acme"), Kind::Summary),
-        (Site::unpacked(FOURTH, "killed", "acme"), Kind::Summary),
-        (Site::imported(FOURTH).await, Kind::Summary),
+        (Site::imported(V0_1).await, Kind::Schedule),
+        (Site::unpacked(V0_5, "stopped", "acme"), Kind::Summary),
+        (Site::unpacked(V0_5, "killed", "acme"), Kind::Summary),
+        (Site::imported(V0_5).await, Kind::Summary),
+        (Site::unpacked(V0_6, "stopped", "acme"), Kind::Summary),
+        (Site::unpacked(V0_6, "killed", "acme"), Kind::Summary),
+        (Site::imported(V0_6).await, Kind::Summary),
     ];
     for (site, last_kind) in sites {
         let kinds = site.kinds().await;
@@ -307,7 +307,7 @@ async fn the_samples_have_every_kind_of_row() {
         assert_eq!(kinds, of_its_release.filter(|kind| *kind != Kind::Keys).collect());
     }
     for archive in ["devices-home", "devices-plant"] {
-        let sample = Sample::further(FIFTH, "devices");
+        let sample = Sample::further(V0_7, "devices");
         let state_dir = if archive == "devices-home" { HUB_STATE } else { "nodes/east-broker/state" };
         sample.unpack(archive, state_dir);
         let kinds = Site::open(sample, state_dir, "acme").kinds().await;
