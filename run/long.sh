@@ -124,15 +124,25 @@ UNBUILT=()
 export TEST_SEED=${TEST_SEED:-$((SRANDOM % 1000000000))}
 # shellcheck source=run/lib.sh
 source run/lib.sh
+# shellcheck source=run/lib/declarations.sh
+source run/lib/declarations.sh
 # shellcheck source=run/lib/machine.sh
 source run/lib/machine.sh
 # shellcheck source=run/lib/steps.sh
 source run/lib/steps.sh
 HOP_BIN=${HOP_BIN:-$TARGET_DIR/release/examples/hop}
+ALL_SCRIPTS=$(scripts_of default complete long)
 
-# require_machine NEED…: sets up the machine, and fails if it still lacks something.
+# require_machine NEED…: sets up the machine, and fails if it still lacks something. The name of a script in run/tests
+# stands for the prerequisites that it declares.
 require_machine() {
-    set_up_machine cargo cc make flock "$@"
+    local need needs=(cargo cc make flock)
+    for need in "$@"; do
+        [[ $need != *.sh ]] || need=$(declared needs "run/tests/${need##*/}")
+        read -ra needs <<<"${needs[*]} $need"
+    done
+    mapfile -t needs < <(printf '%s\n' "${needs[@]}" | sort -u)
+    set_up_machine "${needs[@]}"
     [ ${#MISSING[@]} -gt 0 ] || return 0
     say 'this machine lacks'
     name_missing
@@ -151,19 +161,21 @@ tests_with_bounds() {
     printf '%s\n' _by_measurement turns::tests:: fine_timer:: streams_are_as_fast a_stream_that_is_not_read datagrams_beyond_the_rate
 }
 
-# Scripts that measure neither time nor memory. They run beside the soak test, which takes two minutes on any machine.
-BESIDE_SOAK=(run/tests/{cross_global,federation_ring,isolation_matrix,lifetimes}_test.sh
-    run/tests/tenant_{isolation_mesh,namespacing}_test.sh)
-SOAK=run/tests/streams_soak.sh
+# scripts_in_release MODE: prints the scripts of run/tests that declare 'release: MODE'. The default is 'alone'.
+scripts_in_release() {
+    local script mode
+    for script in $ALL_SCRIPTS; do
+        mode=$(declared release "$script")
+        if [[ $script == run/tests/* && ${mode:-alone} == "$1" ]]; then say "$script"; fi
+    done
+}
 
 release_scripts() {
     local -x MESH_BIN=$MESH_BIN HOP_BIN=$HOP_BIN GUARDS_BIN=$TARGET_DIR/debug/glocal AGENT_BIN=$TARGET_DIR/debug/examples/agent
     local script JOBS_MAX=2
-    for script in "$SOAK" "${BESIDE_SOAK[@]}"; do start_job "$script"; done
+    for script in $(scripts_in_release parallel); do start_job "$script"; done
     JOBS_MAX=1
-    for script in run/tests/*.sh; do
-        [[ $script == */nats_* || $script == */@(cell|firewall|mqtt_judge|mqtt_model)_test.sh || " $SOAK ${BESIDE_SOAK[*]} " == *" $script "* ]] || start_job "$script"
-    done
+    for script in $(scripts_in_release alone); do start_job "$script"; done
     start_job run/tests/stolen_site_test.sh --guards
     start_job "$MESH_BIN" demo
     start_job run/bench/hop.sh
@@ -175,7 +187,7 @@ release_scripts() {
 part_release() {
     local -x CHECK_BOUNDS=1
     local filters failed=0
-    prepare prlimit kill python node valgrind ip namespaces openssl curl jq faketime mosquitto small_tls || return 1
+    prepare run/tests/*.sh prlimit kill valgrind || return 1
     choose_lean_build
     if build_tests; then
         release_scripts || failed=1
@@ -197,7 +209,7 @@ part_release() {
 part_clients() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 ALL_CLIENTS=1
     local script JOBS_MAX=1
-    prepare python node node_20 openssl nats_server chromium || return 1
+    prepare run/tests/nats_*.sh chromium || return 1
     for script in run/tests/nats_*.sh; do start_job "$script"; done
     finish_jobs
 }
@@ -208,7 +220,7 @@ part_upgrade() { require_machine python openssl jq postgres mosquitto && tests/u
 # shellcheck disable=SC2329
 part_failover() {
     local load failed=0
-    prepare ip namespaces || return 1
+    prepare federation_failover_test.sh || return 1
     for load in 50 500 5000; do
         run/tests/federation_failover_test.sh --cycles 20 --load "$load" || failed=1
     done
@@ -231,7 +243,7 @@ part_cuts() {
 part_join() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare openssl curl jq faketime || return 1
+    prepare enrolment_test.sh lifetimes_test.sh || return 1
     run/tests/enrolment_test.sh || failed=1
     run/tests/lifetimes_test.sh --years || failed=1
     run/bench/join.sh || failed=1
@@ -240,13 +252,13 @@ part_join() {
 }
 
 # shellcheck disable=SC2329
-part_firewall() { prepare ip namespaces openssl curl jq python faketime tinyproxy squid haproxy && MESH_BIN=$MESH_BIN run/tests/firewall_test.sh; }
+part_firewall() { prepare firewall_test.sh openssl curl python faketime squid haproxy && MESH_BIN=$MESH_BIN run/tests/firewall_test.sh; }
 
 # shellcheck disable=SC2329
 part_recovery() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare ip namespaces openssl curl jq python node java small_tls mosquitto postgres strace faketime || return 1
+    prepare recovery_test.sh openssl curl python node java small_tls postgres strace || return 1
     run/tests/recovery_test.sh || failed=1
     run/bench/backup.sh || failed=1
     return "$failed"
@@ -279,13 +291,13 @@ part_cost() {
 part_kills() {
     local -x MESH_BIN=$MESH_BIN
     GLOCAL_KILLS=1000 cargo test --workspace --test it stream_store::crashes -- --nocapture &&
-        prepare python openssl postgres && run/tests/atomic_test.sh --rounds 200 && run/tests/atomic_test.sh --cell --rounds 50
+        prepare atomic_test.sh openssl postgres && run/tests/atomic_test.sh --rounds 200 && run/tests/atomic_test.sh --cell --rounds 50
 }
 
 # shellcheck disable=SC2329
 part_cell() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
-    prepare python node openssl postgres pgbouncer && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3 &&
+    prepare cell_test.sh node pgbouncer && run/tests/cell_test.sh && run/tests/cell_test.sh --rounds 200 --cells 3 &&
         run/tests/cell_test.sh --mqtt && run/tests/lone_cell_test.sh --all &&
         GLOCAL_QUEUE_ROUNDS=1000 GLOCAL_POOL_MODE=statement cargo test -p glocal-store --lib settings -- --nocapture
 }
@@ -294,7 +306,7 @@ part_cell() {
 part_sites() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare python node node_20 chromium openssl postgres ip namespaces tun jq mosquitto || return 1
+    prepare sites_test.sh routine_test.sh status_test.sh openssl postgres tun || return 1
     run/tests/sites_test.sh --rounds 100 || failed=1
     run/tests/sites_test.sh --cell --rounds 26 || failed=1
     run/bench/sites.sh || failed=1
@@ -309,7 +321,7 @@ part_sites() {
 part_forward() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare python jq openssl postgres pgbouncer mosquitto faketime tinyproxy ip namespaces tun || return 1
+    prepare forward_test.sh forward_sql_test.sh pgbouncer faketime tinyproxy ip namespaces tun || return 1
     run/tests/forward_test.sh --rounds 5 || failed=1
     run/tests/forward_sql_test.sh || failed=1
     run/bench/forward.sh || failed=1
@@ -320,7 +332,7 @@ part_forward() {
 part_devices() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare python node node_20 chromium java openssl curl jq mosquitto || return 1
+    prepare mqtt_proxy_test.sh node_20 chromium java openssl || return 1
     run/tests/mqtt_proxy_test.sh || failed=1
     run/tests/mqtt_proxy_test.sh --bench 5000 || failed=1
     run/tests/device_keys_test.sh || failed=1
@@ -330,7 +342,7 @@ part_devices() {
 part_usage() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare python node jq faketime || return 1
+    prepare usage_test.sh faketime || return 1
     run/tests/usage_test.sh || failed=1
     run/tests/usage_test.sh --bench || failed=1
     run/tests/export_test.sh --large || failed=1
@@ -341,7 +353,7 @@ part_usage() {
 part_mqtt() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare python node openssl curl jq mosquitto small_tls || return 1
+    prepare mqtt_test.sh insider_test.sh || return 1
     run/tests/mqtt_test.sh --rounds 20 || failed=1
     run/tests/mqtt_test.sh --stored --rounds 20 || failed=1
     run/tests/memory_limit_test.sh --stored || failed=1
@@ -354,20 +366,20 @@ part_mqtt() {
 part_sessions() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare python openssl || return 1
+    prepare mqtt_model_test.sh openssl || return 1
     run/tests/mqtt_model_test.sh --minutes 10 || failed=1
     run/tests/mqtt_model_test.sh --cases || failed=1
     return "$failed"
 }
 
 # shellcheck disable=SC2329
-part_judge() { prepare python node mosquitto && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/mqtt_judge_test.sh; }
+part_judge() { prepare mqtt_judge_test.sh && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/mqtt_judge_test.sh; }
 
 # shellcheck disable=SC2329
 part_migrate() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare python openssl jq || return 1
+    prepare migrate_test.sh proxy_test.sh || return 1
     run/tests/migrate_test.sh || failed=1
     run/tests/proxy_test.sh || failed=1
     run/bench/migrate.sh || failed=1
@@ -407,15 +419,15 @@ part_tunnels() {
 
 # shellcheck disable=SC2329
 part_years() {
-    prepare python ip own_namespaces && MESH_BIN=$MESH_BIN run/tests/years_test.sh --years 10 --seeds "$TEST_SEED..$((TEST_SEED + 9))"
+    prepare years_test.sh && MESH_BIN=$MESH_BIN run/tests/years_test.sh --years 10 --seeds "$TEST_SEED..$((TEST_SEED + 9))"
 }
 
 # shellcheck disable=SC2329
-part_matrix() { prepare python openssl && run/tests/isolation_matrix_test.sh --cells all; }
+part_matrix() { prepare isolation_matrix_test.sh && run/tests/isolation_matrix_test.sh --cells all; }
 
 # shellcheck disable=SC2329
 part_interference() {
-    prepare python && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5 &&
+    prepare interference_test.sh && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5 &&
         MESH_BIN=$MESH_BIN run/tests/interference_test.sh --stored --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5
 }
 
@@ -441,18 +453,18 @@ part_rates() { GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib slow_paths -
 part_hundred() { prepare jq ip namespaces mosquitto && MESH_BIN=$MESH_BIN run/bench/hundred.sh; }
 
 # shellcheck disable=SC2329
-part_http() { prepare python curl jq && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/http_test.sh --long; }
+part_http() { prepare http_test.sh && MESH_BIN=$MESH_BIN CHECK_BOUNDS=1 run/tests/http_test.sh --long; }
 
 # shellcheck disable=SC2329
-part_soak() { prepare python openssl && run/tests/streams_soak.sh --minutes 60; }
+part_soak() { prepare streams_soak.sh && run/tests/streams_soak.sh --minutes 60; }
 
 # shellcheck disable=SC2329
-part_cellsoak() { prepare python openssl postgres && run/tests/streams_soak.sh --minutes 60 --cell; }
+part_cellsoak() { prepare streams_soak.sh postgres && run/tests/streams_soak.sh --minutes 60 --cell; }
 
 # shellcheck disable=SC2329
 part_differential() {
     local seeds=$TEST_SEED..$((TEST_SEED + 1000000))
-    prepare python openssl postgres && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds "$seeds" --minutes 20 &&
+    prepare streams_differential_test.sh postgres && MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --seeds "$seeds" --minutes 20 &&
         MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --cell --seeds "$seeds" --minutes 10 &&
         MESH_BIN=$MESH_BIN run/tests/streams_differential_test.sh --site --seeds "$seeds" --minutes 10
 }

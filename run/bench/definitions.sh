@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # Measures the time in which a new stream and its change reach all sites. Each site is a broker on loopback.
+#
+# tier: complete
+# needs: jq
+# options: --sites 2
+# priority: -10
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # Measures what one site pays for the others. Each site is a real broker with three MQTT devices, and is set up as in docs/FACTORY.md.
 # The metered site 'ship' and the usual site 'shop' have links of their own, whose interfaces count the bytes.
+#
+# tier: complete
+# needs: jq ip namespaces mosquitto
+# options: --short
+# priority: -10
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # What a bridge makes of bad links, beside a leaf of nats-server on the same links. Ends with lines
 # "goal <name> <measured> <bound> ok|short"; fails when one is short.
+#
+# tier: complete
+# needs: python jq ip namespaces tun
+# options: --short
 set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 [ "${1:-}" != --bytes ] || exec "$HERE/links/bytes.sh" "${@:2}"

@@ -4,6 +4,9 @@
 # Debian keeps 'ip' where the PATH of an ordinary user does not look.
 PATH=$PATH:/usr/sbin:/sbin
 
+# A Rust test fails if it lacks a prerequisite. Without this, it skips itself.
+export REQUIRE_TOOLS=1
+
 # Debian's packages for each need. A need without a function 'has_<need>' is a command.
 declare -A PACKAGES=(
     [cc]='gcc libc6-dev' [make]=make [flock]=util-linux [prlimit]=util-linux [kill]=procps [git]=git [shellcheck]=shellcheck [valgrind]=valgrind
@@ -16,6 +19,8 @@ declare -A PACKAGES=(
     [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
     [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
 )
+# Services that these packages enable.
+SERVICES=(haproxy mosquitto nginx pgbouncer postgresql squid)
 # Versions on conda-forge of the commands that Debian 12 lacks. They are installed below TOOLS_DIR, which needs no root.
 declare -A CONDA_VERSIONS=([actionlint]=1.7.12 [cargo-deny]=0.19.0 [docker-compose]=5.5.1 [mdbook]=0.5.2)
 # Rust on conda-forge that has a standard library for both processors.
@@ -34,6 +39,7 @@ declare -A ADVICE=(
     [promtool]='apt-get update, or install Prometheus'
     [namespaces]='run as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN'
     [own_namespaces]='run as root, or allow namespaces of users: unshare -Urnmpf --mount-proc'
+    [user_namespaces]='allow user namespaces: unshare -Urm'
     [tun]='the device /dev/net/tun: modprobe tun'
     [actionlint]='install it, or micromamba'
     [cargo-deny]='cargo install --locked cargo-deny, or install micromamba'
@@ -66,6 +72,7 @@ has_own_namespaces() (
     # shellcheck source=run/lib/years.sh
     source "$REPO/run/lib/years.sh" && probe
 )
+has_user_namespaces() { unshare -Urm true; }
 has_tun() { [ -w /dev/net/tun ]; }
 
 has() {
@@ -74,7 +81,7 @@ has() {
 
 install_packages() {
     local need packages=() printed server new_servers=()
-    for server in mosquitto nginx; do type -P "$server" >/dev/null || new_servers+=("$server"); done
+    for server in "${SERVICES[@]}"; do [ -e "/etc/init.d/$server" ] || new_servers+=("$server"); done
     for need in "$@"; do
         if [ -n "${PACKAGES[$need]:-}" ] && ! has "$need"; then read -ra packages <<<"${packages[*]} ${PACKAGES[$need]}"; fi
     done
@@ -85,9 +92,10 @@ install_packages() {
     # Tests start their own servers. With SYSTEMD_OFFLINE, a package does not start its service.
     printed=$(SYSTEMD_OFFLINE=1 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" 2>&1) ||
         tail -n 5 <<<"$printed" >&2
-    # Mosquitto's service would take clients without a login after the next boot, and that of nginx would open port 80.
+    # These services would open their ports after the next boot. One that was installed before stays as it is.
     for server in "${new_servers[@]}"; do
-        if type -P "$server" >/dev/null; then update-rc.d "$server" disable >/dev/null 2>&1 || true; fi
+        [ -e "/etc/init.d/$server" ] || continue
+        update-rc.d "$server" disable >/dev/null 2>&1 || say "warning: cannot disable the service $server" >&2
     done
 }
 
@@ -137,7 +145,7 @@ is_missing() { [[ " ${MISSING[*]} " == *" $1 "* ]]; }
 name_missing() {
     local need
     for need in "${MISSING[@]}"; do
-        printf '  %-16s %s\n' "$need" "${ADVICE[$need]:-apt-get install ${PACKAGES[$need]}}"
+        printf '  %-16s %s\n' "$need" "${ADVICE[$need]:-apt-get install ${PACKAGES[$need]:-$need}}"
     done
 }
 

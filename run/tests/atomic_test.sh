@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Atomic batches with Glocal-Acks, while the home is killed. tests/clients/atomic.py has the workers and the checks.
+#
+# tier: complete
+# needs: python
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # nats-py reads the values and objects that 'glocal kv' and 'glocal object' store, and the reverse. The home is the global broker, and
 # the two sides are in different regions. Bad input and signals leave no half object and no half file.
+#
+# tier: complete
+# needs: python
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

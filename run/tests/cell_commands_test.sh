@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # The operator's view of a cell: 'stream init' with each mistake, 'check', 'status', /readyz, the metrics, and handovers.
+#
+# tier: complete
+# needs: openssl curl jq postgres
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,11 @@
 #!/usr/bin/env bash
 # A cell of two brokers on PostgreSQL, with a third broker for its clients. tests/cell injects the faults and checks the history.
+#
+# tier: default
+# needs: python openssl postgres
+# options: --short
+# priority: 50
+# release: skip
 set -euo pipefail
 HERE=$(dirname "${BASH_SOURCE[0]}")
 # shellcheck source=run/lib.sh

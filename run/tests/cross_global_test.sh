@@ -3,6 +3,9 @@
 # seen at both ends. Then a newer bundle, given to one broker only, lets it cross, and the next one takes that back, while
 # tenantA's traffic runs over the same edge: none of it is lost, repeated or out of order, and no bridge is dropped. Ends
 # with totals; the exit code is the number of failures.
+#
+# tier: long
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -3,6 +3,9 @@
 # Between the brokers lies a relay that tells flows apart, counts their bytes and cuts one at a time. Each subscriber gets each
 # message once; the bytes of a tenant are on its flow alone; a cut of one flow and a reload that takes one tenant touch no
 # other; ends of different modes say so. Ends with totals; the exit code is the number of failures.
+#
+# tier: long
+# needs: python
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Keys of RSA, certificate requests, PKCS #12 and DER from 'glocal enrol' connect, also after a renewal and a rekey.
+#
+# tier: complete
+# needs: jq curl
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

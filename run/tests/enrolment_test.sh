@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # Enrolment, renewal and revocation at a controller, with good and bad input. Each part is a function 'part_<name>' with a new fabric.
+#
+# tier: complete
+# needs: openssl curl jq
+# options: --short
+# priority: 130
 # shellcheck disable=SC2317,SC2329 # parts are called by their names
 set -euo pipefail
 # shellcheck source=run/lib.sh

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # The agents in docs/examples, and the lines that 'glocal join' prints for paho, outlive their certificates without a restart.
 # The certificates last one day, and only the clock of the broker and of the commands is moved.
+#
+# tier: complete
+# needs: python node openssl jq faketime
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Runs the agents in docs/examples against a broker: the worker of each language must get readings from the sensors of all.
+#
+# tier: default
+# needs: python node
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

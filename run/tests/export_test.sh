@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # An export and an import into an empty fabric give the same messages, keys and objects, also after interruptions.
+#
+# tier: complete
+# needs: jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

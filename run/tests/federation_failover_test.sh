@@ -8,6 +8,10 @@
 # Cases RB-37 (what dials again takes the place of the link it had) and FB-42 (a dead broker is detected on time at any load).
 #
 #   run/tests/federation_failover_test.sh --cycles 20 --load 500     one of the runs for the figures in docs/PERFORMANCE.md
+#
+# tier: complete
+# needs: ip namespaces
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

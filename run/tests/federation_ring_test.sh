@@ -2,6 +2,9 @@
 # A ring of five brokers, and a full mesh of four: each subscriber gets each message once, wherever it was published, each
 # edge carries no more copies than the shortest ways need, and the other tenant hears nothing. Ends with totals; the exit
 # code is the number of failures. COUNT is how much each publishes (1000 in a long run). Case RB-35.
+#
+# tier: long
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # run/bench/figures.py writes the figures of a document's commands into its tables, and keeps the old figures after a broken run.
+#
+# tier: complete
+# needs: python
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

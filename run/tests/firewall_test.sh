@@ -8,6 +8,11 @@
 #   ship           reaches gate's proxy by satellite: a round trip of 600 ms, with 2 % loss
 #
 # --short runs only the first case, with tinyproxy.
+#
+# tier: complete
+# needs: jq ip namespaces tinyproxy
+# options: --short
+# release: skip
 # shellcheck disable=SC2317 # check and must call the functions
 set -euo pipefail
 # shellcheck source=run/lib.sh

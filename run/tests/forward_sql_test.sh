@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # 'glocal forward' into a real PostgreSQL: each message is in the table once, unchanged, and with the time of its first store.
+#
+# tier: complete
+# needs: python jq openssl postgres
+# options: --short
 # shellcheck disable=SC2119 # lib/machine.sh reads, in a subshell, a file with another function reconnect
 set -euo pipefail
 # shellcheck source=run/lib/recovery.sh

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # 'glocal forward' between fabrics that know nothing of each other, and under a grant.
+#
+# tier: complete
+# needs: python jq mosquitto
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

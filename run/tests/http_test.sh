@@ -2,6 +2,11 @@
 # HTTP/JSON in two regions, with the home on a third broker: a work queue with curl alone, an object through curl, the checks of
 # tests/clients/http/checks.py and standard.py, and schemathesis against the OpenAPI document. Installs what it needs.
 # Ends with totals; the exit code is the number of failures.
+#
+# tier: default
+# needs: python curl jq
+# options: --short
+# priority: 120
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

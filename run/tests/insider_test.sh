@@ -7,6 +7,11 @@
 #   run/tests/insider_test.sh --long a3 h2    these two, each for 20 s
 #   run/tests/insider_test.sh --short         one attack and one flood of a controller, without the bounds on latency and memory
 #   run/tests/insider_test.sh --stored        the attacks over MQTT, at a site with stored sessions
+#
+# tier: complete
+# needs: python openssl curl jq
+# options: --short
+# priority: 90
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

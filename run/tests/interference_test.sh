@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Agents with narrow rules and guests send random requests to a home and a site. tests/interference compares runs with and without them.
+#
+# tier: complete
+# needs: python
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

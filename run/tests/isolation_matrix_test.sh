@@ -4,6 +4,10 @@
 # in oracle.rs beside it. effects.rs tries each header, as the holder of a grant and as an agent with narrow rules.
 # Then a broker without the check of foreign names shows that leaks are found. Ends with totals; the exit code
 # is the number of failures.
+#
+# tier: long
+# needs: python openssl
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -5,6 +5,10 @@
 #   hq      10.79.1.1   the controller, region hq
 #   b1      10.79.1.2   a broker, region plant
 #   press               agents in the region plant, and the CA of the tenant beta
+#
+# tier: complete
+# needs: python openssl jq ip namespaces
+# priority: 80
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

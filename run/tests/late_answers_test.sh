@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Answers that only later events can prove: a request for a stored session, certificates for a slow clock, the usage of a closed region.
+#
+# tier: complete
+# needs: jq faketime mosquitto
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # A fabric runs for years without an operator. libfaketime moves the wall clock of all processes by some days at a time, and leaves their
 # monotonic clock alone. The next step waits until a message is stored, a request is answered, and nothing would expire in this step.
+#
+# tier: long
+# needs: openssl faketime
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Streams on a broker of a cell whose edges are never up: a cell of one broker, and a cell whose standby is down.
+#
+# tier: complete
+# needs: openssl postgres
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -2,6 +2,9 @@
 # The memory of a broker has a limit. Clients of two or many tenants take all that they can get, in several ways, one after the other and at
 # the same time. The warm process grows by at most 1.15 times memory_bytes, new sessions of these tenants are refused with the reason,
 # and another tenant goes on. After each flood, its memory returns to the system. Ends with totals; the exit code is the number of failures.
+#
+# tier: long
+# needs: python
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

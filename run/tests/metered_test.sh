@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # A site on a metered edge rests between its calls to the controller, and misses nothing. With EARLIER_BIN, a broker of that
 # release joins over a metered edge, too.
+#
+# tier: complete
+# needs: jq
 set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=run/lib.sh

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # 'glocal migrate' moves an account of nats-server 2.15 under traffic, although the command and the broker are killed on the way.
 # nats-py then reads the same on both sides. --short leaves out the logins other than a password, unusual states, and the leaf.
+#
+# tier: complete
+# needs: python jq
+# options: --short
+# priority: 60
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # A hub and a site of Glocal beside two Mosquittos with a bridge. tests/mqtt/judge has the scenarios.
+#
+# tier: complete
+# needs: python node mosquitto
+# options: --short
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,11 @@
 #!/usr/bin/env bash
 # Stored MQTT sessions beside a greedy client, with small limits and faults. tests/mqtt/model has the clients and the oracle.
+#
+# tier: complete
+# needs: python
+# options: --short
+# priority: 30
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

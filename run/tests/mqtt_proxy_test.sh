@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Devices with passwords use MQTT through 'glocal proxy', and each keeps its own identity.
+#
+# tier: complete
+# needs: python node jq curl mosquitto
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -15,7 +19,8 @@ usage: run/tests/mqtt_proxy_test.sh [--short | --bench DEVICES]
 END
 }
 
-DEVICES=4
+# The refusals lock out the second to fourth device. The last one logs in during the flood.
+DEVICES=5
 case $#:${1:-} in
     0:) MODE=full ;;
     1:--short) MODE=short ;;

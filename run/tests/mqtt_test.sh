@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Devices of MQTT at a hub and a site. tests/mqtt has the checks.
+#
+# tier: default
+# needs: python node openssl mosquitto small_tls
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -2,6 +2,11 @@
 # The NATS client libraries, and bytes without a library, against a real nats-server and against a broker: the outcomes must
 # be the same but for the differences that tests/clients/differences.toml lists. Installs what it needs into folders that git
 # ignores. Ends with totals; fails when anything did.
+#
+# tier: complete
+# needs: python node openssl nats_server
+# priority: 70
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

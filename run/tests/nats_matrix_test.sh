@@ -3,6 +3,10 @@
 # subscribe there, at the global and in region-b, for the publishers' tenant and for another one. The own tenant's get each
 # message once, the other's none. Installs the libraries into folders that git ignores. Ends with totals; the exit code is the
 # number of failures.
+#
+# tier: long
+# needs: python node openssl
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -2,6 +2,10 @@
 # Programs of FastStream, taskiq, Moleculer and NestJS with their default settings, against nats-server 2.15 and against a mesh. The home
 # is in region-a and restarts, and the programs are two bridges away in region-b. With ALL_CLIENTS=0, only FastStream runs, and only
 # until after the first restart. Arguments go to tests/clients/programs/run.py, such as '--program taskiq'.
+#
+# tier: long
+# needs: python node node_20 openssl
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -2,6 +2,11 @@
 # Streams with five NATS client libraries and without a library, against nats-server 2.15 and against a mesh. The home is in
 # region-a, and the clients are two bridges away in region-b. The outcomes must be equal, except for the differences in
 # tests/clients/stream-differences.toml. Arguments go to tests/clients/compare.py, such as '--client raw --scenario purge'.
+#
+# tier: complete
+# needs: python node openssl
+# priority: 110
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -2,6 +2,10 @@
 # NATS over WebSocket: who is upgraded and who is not, byte by byte; nats.js with wsconnect in Node.js; and the example page,
 # docs/examples/browser.html, in headless Chromium, under an origin that the broker lists and one that it does not. Each
 # talks with native clients of its tenant. Installs what it needs. Ends with totals; the exit code is the number of failures.
+#
+# tier: complete
+# needs: python node node_20 openssl
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -2,6 +2,10 @@
 # Workers of nats.js, nats-py and async-nats with their default settings. They finish a backlog that takes five times the lease in at
 # most 1.2 times the runs that they need on nats-server, and resume within 2 s after a restart of the home. The home is the global
 # broker, so the regions must dial it again.
+#
+# tier: complete
+# needs: python node openssl
+# release: skip
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # 'glocal sessions', 'top', 'disconnect' and 'trace' in a fabric of three brokers: region-a, the global broker, and region-b.
 # Without --short, it also measures what an open 'top' costs a broker with 10,000 sessions.
+#
+# tier: complete
+# needs: python jq
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

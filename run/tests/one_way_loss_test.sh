@@ -3,6 +3,9 @@
 # drops what the other one sends. Both ends must say that the edge is down within two seconds - metric, health and the operators'
 # socket alike, and no message crosses - whichever direction it is; and it must be up again by itself (case RB-43). Ends with
 # totals; the exit code is the number of failures.
+#
+# tier: complete
+# needs: ip namespaces
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # The broker's web page in headless Chromium, and the alert rules and the dashboard against real metrics.
+#
+# tier: complete
+# needs: python node node_20 chromium promtool openssl curl jq faketime postgres
+# priority: 100
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # nats-py without TLS publishes, requests and pulls through 'glocal proxy', across a renewal of the agent's certificate and the loss
 # of one of its two brokers. The home of the streams and the responder are at a third broker.
+#
+# tier: complete
+# needs: python openssl jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # The example's reader and its devices' answers, and further rules by purpose: the commands, nats-py and nats.js read a stream and watch a
 # bucket with only these rules, and can do nothing else.
+#
+# tier: complete
+# needs: python node jq mosquitto
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

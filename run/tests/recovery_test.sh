@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # A fabric outlives its machines. Each case is a script in run/tests/recovery, and gets a fabric of its own.
+#
+# tier: complete
+# needs: jq ip namespaces mosquitto faketime
+# options: --only hub,revocations
+# priority: 20
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

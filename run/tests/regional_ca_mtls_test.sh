@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # The ten checks of Cresco's script of this name: two regions enrol at a controller, and their bridges come up with mutual TLS.
+#
+# tier: default
+# needs: openssl jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

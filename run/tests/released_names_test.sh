@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # No command, flag, key, --json field, metric or route of a released commit is missing. tests/samples has their lists.
+#
+# tier: default
+# needs: python openssl
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Glocal takes the place of a running Mosquitto, with its files and ports. Its clients return by themselves, also after a restore.
+#
+# tier: complete
+# needs: python jq openssl mosquitto nginx
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # The example's limits fit the quota, a site on a small disk refuses nothing, and a revocation names the schedules that remain.
+#
+# tier: complete
+# needs: jq own_namespaces
+# options: --short
 set -euo pipefail
 
 usage() {

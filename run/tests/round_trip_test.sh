@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # An export and an import change nothing that a client can observe, after a random life of the tenant.
+#
+# tier: complete
+# needs: python jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

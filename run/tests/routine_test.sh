@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # The routine work of the manual, with three sites under MQTT traffic: one opens later, one is replaced, and one closes and opens again.
+#
+# tier: complete
+# needs: jq ip namespaces mosquitto
+# options: --short
+# priority: 10
 set -euo pipefail
 # shellcheck source=run/lib/recovery.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/recovery.sh"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Messages that are sealed end to end, with the commands, a broker and its controller.
+#
+# tier: complete
+# needs: jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

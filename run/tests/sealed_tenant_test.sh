@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # A sealed tenant with members at plant and lab. The broker hq between them carries its messages, and cannot read them.
+#
+# tier: complete
+# needs: python jq mosquitto
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

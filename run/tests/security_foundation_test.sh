@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # The fifteen checks of Cresco's script of this name: identity, signatures and trust. No broker runs.
+#
+# tier: default
+# needs: openssl jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

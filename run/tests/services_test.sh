@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Clients of beta at plant use a service and a stream of acme at lab. The broker hq between them relays acme, at last sealed.
+#
+# tier: complete
+# needs: python curl jq mosquitto
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

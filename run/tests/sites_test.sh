@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # A home and two sites under faults. tests/sites injects the faults and checks the history.
+#
+# tier: default
+# needs: python node
+# options: --short
+# priority: 40
 set -euo pipefail
 HERE=$(dirname "${BASH_SOURCE[0]}")
 # shellcheck source=run/lib.sh

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # The controller's status and page name each site that is cut off or full on their first screens, and 'status --check' follows.
+#
+# tier: complete
+# needs: node node_20 chromium jq
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

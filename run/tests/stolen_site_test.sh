@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # A thief runs a site's broker without its checks, and has the key of one device. With confine_sites, the other sites and the home keep
 # their data and their secrets. Without the key, the same commands succeed.
+#
+# tier: complete
+# needs: jq
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

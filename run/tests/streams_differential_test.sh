@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Random sequences of stream operations, against a broker and against nats-server 2.15. tests/differential runs and compares them.
+#
+# tier: complete
+# needs: python openssl
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

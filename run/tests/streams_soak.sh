@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # Soak test of streams: twelve tenants with the same names share one home. tests/soak/streams.py is the load and the checker.
+#
+# tier: long
+# needs: python openssl
+# priority: 10
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

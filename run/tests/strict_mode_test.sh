@@ -3,6 +3,8 @@
 # subscribe in ctrl and live. The steps are those of docs/CRESCO.md#from-flat-names-to-namespaces. Two of
 # them are undone and done again. No message is lost, doubled or out of order, and none reaches the other tenant. Ends with totals; the
 # exit code is the number of failures.
+#
+# tier: long
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # A tenant's file moves topics between streams at every site, under traffic and in a cut. With release 0.8.0, also at such a site and home.
+#
+# tier: complete
+# needs: jq ip namespaces
 set -euo pipefail
 # shellcheck source=run/lib/recovery.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/recovery.sh"

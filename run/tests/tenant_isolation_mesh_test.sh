@@ -3,6 +3,10 @@
 # with totals; the exit code is the number of failures.
 #
 #   run/tests/tenant_isolation_mesh_test.sh --mode strict    one of namespaced, flat, transition and strict
+#
+# tier: default
+# options: --mode flat
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

@@ -5,6 +5,10 @@
 #
 #   run/tests/tenant_namespacing_test.sh                every mode
 #   run/tests/tenant_namespacing_test.sh --mode flat    one of namespaced, flat, transition and strict
+#
+# tier: default
+# options: --mode namespaced
+# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

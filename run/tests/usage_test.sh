@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # 'glocal usage' equals the clients' own counts, through restarts, cuts, kills, restores and wrong clocks.
+#
+# tier: complete
+# needs: python node jq
+# options: --short
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

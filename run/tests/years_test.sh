@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # A hub, four sites and two tenants live through years of routine work and faults. After each step, the answers of status, dry runs,
 # exit codes and usage must agree with the test's own books. tests/years has the parts.
+#
+# tier: complete
+# needs: python ip own_namespaces
+# options: --short
+# priority: 140
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

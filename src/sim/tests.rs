@@ -65,16 +65,19 @@ fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
 }
 
 // Two tests, so that two cores can run them.
+// tier: complete
 #[test]
 fn promises_hold_for_many_seeds() {
     hold(0..seeds() / 2);
 }
 
+// tier: complete
 #[test]
 fn promises_hold_for_as_many_more() {
     hold(seeds() / 2..seeds());
 }
 
+// tier: complete
 #[test]
 fn bundles_change_under_delays_and_lies_for_many_seeds() {
     let mut total = crate::bundles::Statistics::default();

@@ -17,6 +17,11 @@
 //! | `heads`, `recent_heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
+#[cfg(test)]
+#[macro_use]
+#[path = "../../tests/it/support/prerequisites.rs"]
+mod prerequisites;
+
 mod address;
 mod archive;
 mod backend;

@@ -1,4 +1,6 @@
 //! Tests of `glocal bench` with running brokers: its counts are correct, and it refuses measurements that are impossible.
+//!
+//! tier: complete
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;

@@ -3,6 +3,8 @@
 //!
 //! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results. [`effects`] has the cells
 //! for headers and stored messages, [`devices`] those for MQTT, and [`calls`] those for requests under a grant.
+//!
+//! tier: complete
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Joining and renewal with the real commands, on machines that are directories.
+//!
+//! tier: complete
 
 mod accidents;
 mod answers;
@@ -31,6 +33,7 @@ use crate::support::{eventually_blocking, reserved_address};
 
 #[test]
 fn joins_at_the_same_time_give_an_identity_each() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let token = hub.machine.ok(&["token", "create", "--agent", "acme/hq/press-*", "--uses", "4"]);
     let device = Machine::new();
@@ -49,6 +52,7 @@ fn joins_at_the_same_time_give_an_identity_each() {
 
 #[test]
 fn of_two_brokers_that_join_in_one_directory_one_keeps_its_token() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let tokens = [hub.broker_token("hq/one", 4000), hub.broker_token("hq/two", 5000)];
     let site = Machine::new();
@@ -60,6 +64,7 @@ fn of_two_brokers_that_join_in_one_directory_one_keeps_its_token() {
 
 #[test]
 fn a_token_is_found_in_pasted_words_and_in_a_mail() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let token = hub.machine.ok(&["token", "create", "--agent", "acme/hq/press"]);
     let device = Machine::new();
@@ -74,6 +79,7 @@ fn a_token_is_found_in_pasted_words_and_in_a_mail() {
 
 #[test]
 fn a_copy_of_a_broker_is_named_at_both_brokers_and_at_their_neighbour() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     let site = Machine::new();
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
@@ -95,6 +101,7 @@ fn a_copy_of_a_broker_is_named_at_both_brokers_and_at_their_neighbour() {
 
 #[test]
 fn a_broker_that_restarts_after_a_kill_is_no_duplicate() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let site = Machine::new();
     let joined = site.json(&["join", &hub.broker_token("plant/b1", 4000), "--no-start", "--json"]);
@@ -109,6 +116,7 @@ fn a_broker_that_restarts_after_a_kill_is_no_duplicate() {
 
 #[test]
 fn a_site_without_udp_gets_a_tunnel_without_any_flag() {
+    needs!("faketime");
     let hub = Hub::start_with(&[], &["bridge_port=0"]);
     let _firewall = UdpSocket::bind(("127.0.0.1", hub.port)).unwrap();
     let site = Machine::new();
@@ -120,6 +128,7 @@ fn a_site_without_udp_gets_a_tunnel_without_any_flag() {
 
 #[test]
 fn dropped_udp_is_named_by_join_status_and_the_page() {
+    needs!("curl", "faketime");
     let hub = Hub::start_with(&[], &["bridge_port=0"]);
     let _firewall = UdpSocket::bind(("127.0.0.1", hub.port)).unwrap();
     let port = format!("UDP port {}", hub.port);
@@ -144,6 +153,7 @@ fn dropped_udp_is_named_by_join_status_and_the_page() {
 
 #[test]
 fn a_single_port_that_only_the_plan_has_is_named_before_the_apply_and_by_status() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let plan = hub.machine.path("state/fabric/plan.toml");
     let with_port = std::fs::read_to_string(&plan).unwrap().replace("enroll_port", "single_port = 443\nenroll_port");
@@ -158,6 +168,7 @@ fn a_single_port_that_only_the_plan_has_is_named_before_the_apply_and_by_status(
 
 #[test]
 fn a_join_through_a_forwarded_port_warns_unless_the_plan_names_it() {
+    needs!("faketime");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let inner = reserved_address();
     let router = runtime.block_on(TcpProxy::start(inner, u64::MAX));
@@ -182,6 +193,7 @@ fn a_join_through_a_forwarded_port_warns_unless_the_plan_names_it() {
 
 #[test]
 fn a_certificate_that_cannot_be_replaced_is_renewed_once_and_used() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let set_mode = |path: &Path, mode| std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     // A file that can be written but not replaced behaves like a mounted one.
@@ -214,6 +226,7 @@ fn a_certificate_that_cannot_be_replaced_is_renewed_once_and_used() {
 
 #[test]
 fn a_broker_that_waits_for_its_controller_extends_the_start() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let site = Machine::new();
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);

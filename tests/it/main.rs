@@ -12,6 +12,10 @@
     reason = "helpers of tests are tests"
 )]
 
+#[macro_use]
+#[path = "support/prerequisites.rs"]
+mod prerequisites;
+
 mod bench_cli;
 mod docs;
 #[path = "../../src/core/fixtures.rs"]

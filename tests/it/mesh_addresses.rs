@@ -1,4 +1,6 @@
 //! Brokers and clients with IPv4 and IPv6.
+//!
+//! tier: complete
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;

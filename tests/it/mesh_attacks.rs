@@ -1,6 +1,8 @@
 //! Attacks by clients with valid certificates of their own tenant (attacks 1, 2, 5 to 8, 14, 16, 17, 25, 27, 31).
 //!
 //! Attacks that use names are tried in every naming mode. All others end before the broker reads a name.
+//!
+//! tier: complete
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -567,6 +569,7 @@ async fn attack_33_superusers_only_observe() {
     let mut stuck = Peer::tcp(mesh.a.at().native_tcp, tls).await.unwrap();
     stuck.hello().await.unwrap();
     assert!(matches!(stuck.subscribe(1, "T.*.*.>").await, Control::Subscribed(_)));
+    let _stuck = stuck.stop_reading();
     let mut reader = andy.subscribe("flood", None).await.unwrap();
     let block = vec![1; 64 * 1024];
     for number in 0..600u32 {

@@ -1,5 +1,7 @@
 //! Brokers that must not start. They print one line that names the key and the file, return an exit code, and leave no files
 //! behind.
+//!
+//! tier: complete
 
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;

@@ -2,6 +2,8 @@
 //! log rotation, publishers that stay blocked (cases RB-35, RB-39, RB-40, RB-41, RB-47, RB-70).
 //!
 //! `GLOCAL_STRESS_SECONDS` sets the duration of the stress test for publishers (60 in a long run).
+//!
+//! tier: complete
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,6 @@
 //! Brokers with Cresco's configuration files.
+//!
+//! tier: complete
 
 use std::path::PathBuf;
 

@@ -1,5 +1,7 @@
 //! Links that fail during a handshake, at twenty different points. The dialling side must notice it in time and try again (case
 //! RB-75). A failed link drops all data silently.
+//!
+//! tier: complete
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,6 @@
 //! A site that is cut off from its hub: what publishers are told, and what brokers count.
+//!
+//! tier: complete
 
 use std::process::Stdio;
 use std::time::Duration;

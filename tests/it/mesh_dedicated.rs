@@ -1,4 +1,6 @@
 //! Edges with a separate connection for each tenant, between correct brokers.
+//!
+//! tier: complete
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

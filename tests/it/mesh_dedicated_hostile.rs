@@ -1,5 +1,7 @@
 //! Hostile broker at the other end of a dedicated edge: with and without a bridge, with a certificate of another tenant, and with
 //! lanes on the wrong connections.
+//!
+//! tier: complete
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,6 @@
 //! Runs `glocal demo` and checks its output.
+//!
+//! tier: complete
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

@@ -1,4 +1,6 @@
 //! Edges that carry only some tenants. Messages of other tenants never cross them, as seen at both ends and on the wire.
+//!
+//! tier: complete
 
 use glocal_client::Publish;
 use glocal_core::name::Class;

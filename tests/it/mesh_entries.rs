@@ -1,5 +1,7 @@
 //! All entry points for reading and writing, each with a test that access to another tenant is denied (case RB-23). The lists are
 //! compared with the sources and types, so a new entry point fails here until it has a row.
+//!
+//! tier: complete
 
 use std::collections::BTreeSet;
 

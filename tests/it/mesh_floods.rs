@@ -3,6 +3,8 @@
 //! Other clients are not affected.
 //!
 //! `GLOCAL_FLOOD_RECORDS` sets the number of records of each kind (100 000 in a long run).
+//!
+//! tier: complete
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

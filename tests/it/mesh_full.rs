@@ -1,4 +1,6 @@
 //! Brokers with all connections taken by unauthenticated peers or by one tenant. All other clients can still connect.
+//!
+//! tier: complete
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};

@@ -3,6 +3,8 @@
 //! - FB-42: a silent peer is detected in time, even while writes to it are blocked.
 //! - RB-43: a half-dead peer answers probes, but does not read data streams. The broker reports the edge as down with this
 //!   reason, counts it, and accepts a new bridge.
+//!
+//! tier: complete
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

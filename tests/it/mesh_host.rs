@@ -1,4 +1,6 @@
 //! A broker on its host: `glocal check`, restarts, and counters over changes by an operator.
+//!
+//! tier: complete
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};

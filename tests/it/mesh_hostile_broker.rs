@@ -1,5 +1,7 @@
 //! Hostile broker of the fabric, with a valid certificate and a bridge, that sends forbidden frames (attacks 3, 12, 28 and 30).
 //! Its frames are skipped and counted, and the bridge is closed after repeated violations.
+//!
+//! tier: complete
 
 use std::time::Duration;
 

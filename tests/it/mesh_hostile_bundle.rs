@@ -1,5 +1,7 @@
 //! Broker with a valid certificate that sends false bundles (attack 22). They are verified, refused and counted. Parts that were
 //! not requested close the bridge.
+//!
+//! tier: complete
 
 use glocal_core::limits::ALLOWED_UPDATES_PER_MINUTE_MAX;
 use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;

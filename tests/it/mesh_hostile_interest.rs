@@ -1,5 +1,7 @@
 //! Broker of the fabric that sends false interest: requests and lists in `Routed` for tenants, origins and streams that it must
 //! not use. Also observers, which must neither slow publishers nor count as responders (attack 33).
+//!
+//! tier: complete
 
 use std::time::{Duration, Instant};
 
@@ -361,6 +363,7 @@ async fn attack_33_a_superuser_on_the_path_that_reads_nothing_slows_no_publisher
     let mut stuck = Peer::tcp(mesh.global.at().native_tcp, tls).await.unwrap();
     stuck.hello().await.unwrap();
     assert!(matches!(stuck.subscribe(1, "T.*.*.>").await, Control::Subscribed(_)));
+    let _stuck = stuck.stop_reading();
     let anna = fabric.client(mesh.b.at(), "anna").await;
     let mut reader = anna.subscribe("flood", None).await.unwrap();
     mesh.a.knows_filters("tenantA", 2).await;
@@ -390,7 +393,7 @@ async fn attack_33_a_reader_by_a_grant_that_reads_nothing_slows_no_publisher_and
         for (sid, filter) in [(1, "T.tenantA.ctrl.>"), (2, "T.tenantA.live.>")] {
             assert!(matches!(peer.subscribe(sid, filter).await, Control::Subscribed(_)), "{agent}: {filter}");
         }
-        stuck.push(peer);
+        stuck.push(peer.stop_reading());
     }
     let andy = fabric.client(mesh.a.at(), "andy").await;
     let mut reader = andy.subscribe("flood", None).await.unwrap();

@@ -1,4 +1,6 @@
 //! Lifecycle of brokers and bridges: restarts, states of an edge that is down, certificates that expire, and shutdown.
+//!
+//! tier: complete
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,4 +1,6 @@
 //! Files, flags and lines in the forms that people write, and users' text in the output of commands.
+//!
+//! tier: complete
 
 use std::io::Write as _;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! Log of a broker. A blocked or missing reader does not stop the broker, and no tenant can make the log unreadable.
+//!
+//! tier: complete
 
 use std::io::{Read, Write};
 use std::process::Stdio;
@@ -153,10 +155,7 @@ fn signals_end_no_broker_that_is_still_starting() {
     assert!(std::process::Command::new("mkfifo").arg(&config).status().unwrap().success());
     let mut command = run_command(&config);
     let mut child = command.arg("-D").arg(format!("ready_file={}", ready.display())).spawn().unwrap();
-    let kill = |name: &str| {
-        let status = std::process::Command::new("kill").arg(format!("-{name}")).arg(child.id().to_string()).status();
-        assert!(status.unwrap().success());
-    };
+    let kill = |name: &str| crate::support::signal(child.id(), name);
     // This blocks until the broker opens the file, too.
     let mut pipe = std::fs::File::options().write(true).open(&config).unwrap();
     for name in ["HUP", "USR1", "USR2", "ALRM", "HUP"] {

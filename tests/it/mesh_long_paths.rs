@@ -1,4 +1,6 @@
 //! A broker and its commands work in a directory whose path is longer than the address of a socket.
+//!
+//! tier: complete
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;

@@ -1,5 +1,7 @@
 //! Readers that stop reading. Their queues are limited by their tenant's and the node's memory. Other readers are not affected,
 //! except that an acknowledged class may wait for up to five seconds. Also writers that stop within a message.
+//!
+//! tier: complete
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

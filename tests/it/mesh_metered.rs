@@ -1,4 +1,6 @@
 //! Metered edges: the plan switches them, they are quiet, they repeat no subject, and unanswered data finds a lost peer.
+//!
+//! tier: complete
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

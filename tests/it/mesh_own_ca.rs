@@ -1,4 +1,6 @@
 //! Tenants with their own CAs, which `openssl` makes, at real brokers.
+//!
+//! tier: complete
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -113,6 +115,7 @@ fn revocations_in(fabric: &Fabric, file: &Path) -> Vec<Revocation> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agents_of_all_kinds_of_cas_use_all_client_ports() {
+    needs!("openssl");
     let acme = Organisation::new();
     let mut agents = Vec::new();
     for (name, key) in [("rsa", "rsa:2048"), ("p256", P256), ("p384", P384), ("ed25519", "ed25519")] {
@@ -153,6 +156,7 @@ async fn agents_of_all_kinds_of_cas_use_all_client_ports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_mesh_gets_a_ca_and_loses_it_with_its_sessions() {
+    needs!("openssl");
     let acme = Organisation::new();
     acme.make_ca("old", P256);
     acme.make_ca("new", P256);
@@ -197,6 +201,7 @@ async fn a_running_mesh_gets_a_ca_and_loses_it_with_its_sessions() {
 
 #[test]
 fn an_administrator_of_an_own_ca_uses_the_commands_until_it_is_revoked() {
+    needs!("openssl");
     let acme = Organisation::new();
     acme.make_ca("ca", "rsa:2048");
     acme.issue("ca", "carla", "rsa:2048", CARLA, CLIENT);
@@ -233,6 +238,7 @@ fn an_administrator_of_an_own_ca_uses_the_commands_until_it_is_revoked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_gives_the_serial_of_a_certificate_without_a_name() {
+    needs!("openssl");
     let acme = Organisation::new();
     acme.make_ca("ca", "rsa:2048");
     let host = acme.issue("ca", "host", "rsa:2048", "/O=tenantA/OU=region-a/CN=dev.example.com", CLIENT);
@@ -255,6 +261,7 @@ async fn sessions_gives_the_serial_of_a_certificate_without_a_name() {
 
 #[test]
 fn the_usual_mistakes_with_openssl_are_explained() {
+    needs!("openssl");
     let acme = Organisation::new();
     acme.make_ca("ca", P256);
     acme.make_ca("unlisted", P256);
@@ -287,6 +294,7 @@ fn the_usual_mistakes_with_openssl_are_explained() {
 
 #[test]
 fn commands_name_the_next_step_for_a_leaf_of_an_own_ca() {
+    needs!("openssl");
     let acme = Organisation::new();
     acme.make_ca("ca", P256);
     let fabric = Fabric::new();

@@ -3,6 +3,8 @@
 //!
 //! `GLOCAL_FUZZ_DATAGRAMS` sets the number of garbage datagrams for each port (1 000 000 in a long run), and `GLOCAL_REBINDS` the
 //! number of address changes of a bridge (50 in a long run).
+//!
+//! tier: complete
 
 use std::any::Any;
 use std::net::SocketAddr;

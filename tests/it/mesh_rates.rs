@@ -1,5 +1,7 @@
 //! Rate limits for publishes of tenants and sessions. A limit is exact, does not affect other tenants, slows reliable classes
 //! without loss, and can change during sessions.
+//!
+//! tier: complete
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};

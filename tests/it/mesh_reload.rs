@@ -1,4 +1,6 @@
 //! Changes of bundles and configurations while brokers run. They take effect without disturbing other tenants and edges.
+//!
+//! tier: complete
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

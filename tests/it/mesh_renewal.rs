@@ -1,4 +1,6 @@
 //! Renewal of a broker's certificate while the broker runs.
+//!
+//! tier: complete
 
 use std::net::SocketAddr;
 use std::sync::Arc;

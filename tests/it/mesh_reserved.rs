@@ -1,5 +1,7 @@
 //! Clients that open as many sessions and subscriptions as possible. Their tenant's memory limits them, and other tenants are not
 //! affected.
+//!
+//! tier: complete
 
 use std::time::{Duration, Instant};
 

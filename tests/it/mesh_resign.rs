@@ -1,5 +1,7 @@
 //! Re-signer of the bundle. A mesh continues after the expiry of its bundle without an operator, and invalid bundles are never
 //! signed. Bundles expire after a few seconds here. The tests of core check the rules themselves.
+//!
+//! tier: complete
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

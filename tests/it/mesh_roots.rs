@@ -1,4 +1,6 @@
 //! A broker whose `root.pem` also has the root of a partner. Only a root of the bundle in force may sign the next one.
+//!
+//! tier: complete
 
 use std::path::PathBuf;
 

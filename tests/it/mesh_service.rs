@@ -1,4 +1,6 @@
 //! The broker as a service: the unit of the Debian package, and the notifications for systemd.
+//!
+//! tier: complete
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -50,12 +52,14 @@ fn next(socket: &UnixDatagram, patience: Duration) -> Option<String> {
 
 #[tokio::test]
 async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
+    needs!("systemd-analyze");
     let fabric = Fabric::new();
     check_unit(&fabric.path().join("glocal.service"), &unit(&fabric)).await;
 }
 
 #[tokio::test]
 async fn systemd_accepts_the_unit_of_a_forward() {
+    needs!("systemd-analyze");
     let directory = tempfile::tempdir().unwrap();
     let unit = include_str!("../../run/package/glocal-forward@.service");
     let unit = with_built_program(unit, directory.path());
@@ -64,6 +68,7 @@ async fn systemd_accepts_the_unit_of_a_forward() {
 
 #[tokio::test]
 async fn systemd_accepts_the_unit_of_a_proxy() {
+    needs!("systemd-analyze");
     let directory = tempfile::tempdir().unwrap();
     let unit = include_str!("../../run/package/glocal-proxy@.service");
     let unit = with_built_program(unit, directory.path());
@@ -84,6 +89,7 @@ async fn check_unit(file: &Path, unit: &str) {
 
 #[tokio::test]
 async fn systemd_accepts_the_timer_of_backups() {
+    needs!("systemd-analyze");
     let directory = tempfile::tempdir().unwrap();
     let files = ["glocal-backup.service", "glocal-backup.timer"].map(|name| {
         let unit = std::fs::read_to_string(crate::tidy::root().join("run/package/backup").join(name)).unwrap();
@@ -101,6 +107,7 @@ async fn systemd_accepts_the_timer_of_backups() {
 
 #[tokio::test]
 async fn systemd_accepts_the_unit_with_bbr_and_a_lower_priority() {
+    needs!("systemd-analyze");
     let file = crate::tidy::root().join("run/package/glocal.service");
     let output = Command::new("systemd-analyze").args(["security", "--offline=yes"]).arg(&file).output().await.unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("setpriority is allowed"), "{output:?}");
@@ -127,7 +134,7 @@ async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
     for _ in 0..2 {
         assert_eq!(next(&socket, PATIENCE).unwrap(), "WATCHDOG=1");
     }
-    Command::new("kill").arg(broker.id().unwrap().to_string()).status().await.unwrap();
+    crate::support::signal(broker.id().unwrap(), "TERM");
     let states = std::iter::from_fn(|| next(&socket, PATIENCE)).take(100);
     let others: Vec<_> = states.filter(|state| state != "WATCHDOG=1").take(2).collect();
     assert_eq!(others, ["STOPPING=1", "EXTEND_TIMEOUT_USEC=230000000"]);

@@ -1,4 +1,6 @@
 //! The port that chooses a service by ALPN: roles, and the limits for strangers and brokers.
+//!
+//! tier: complete
 
 use std::net::SocketAddr;
 

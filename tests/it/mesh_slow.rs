@@ -1,4 +1,6 @@
 //! Clients that do not read. They lose their own messages, use a limited amount of memory, and slow no other client.
+//!
+//! tier: complete
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +29,7 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
         let mut peer = peer.unwrap();
         peer.hello().await.unwrap();
         assert!(matches!(peer.subscribe(1, "flood.*").await, Control::Subscribed(_)));
-        stuck.push(peer);
+        stuck.push(peer.stop_reading());
     }
     let alice = fabric.client(&node.at, "alice").await;
     let andy = fabric.client(&node.at, "andy").await;

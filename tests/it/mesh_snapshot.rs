@@ -1,4 +1,6 @@
 //! Reports about edges and routes for operators: correct, separate by tenant, and readable.
+//!
+//! tier: complete
 
 use std::process::Command;
 

@@ -1,5 +1,7 @@
 //! Stolen key of a broker. Link state signed with it becomes invalid with the certificate, at every broker and without a restart.
 //! Also a broker with a wrong clock.
+//!
+//! tier: complete
 
 use std::sync::Arc;
 

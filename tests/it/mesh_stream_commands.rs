@@ -1,4 +1,6 @@
 //! The commands of `glocal stream` for tenants, two hops from the home. `docs/STREAMS.md` covers their ordinary use.
+//!
+//! tier: complete
 
 use std::process::Stdio;
 use std::time::Duration;

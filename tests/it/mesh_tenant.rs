@@ -1,4 +1,6 @@
 //! Changes of a tenant's own rules by its administrators, with real brokers.
+//!
+//! tier: complete
 
 use std::time::Duration;
 

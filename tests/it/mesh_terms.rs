@@ -1,5 +1,7 @@
 //! Terms of a tenant on edges. Caps are enforced, do not affect other tenants, lose no acknowledged message, and can change at
 //! any time.
+//!
+//! tier: complete
 
 use std::time::{Duration, Instant};
 

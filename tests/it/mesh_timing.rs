@@ -1,4 +1,6 @@
 //! Response times for names of other tenants, which must not reveal whether a tenant exists (attack 6).
+//!
+//! tier: complete
 
 use std::time::Instant;
 

@@ -1,4 +1,6 @@
 //! Bridges in tunnels: the choice of the transport, its reports, and the obstacles that errors name.
+//!
+//! tier: complete
 
 use std::net::SocketAddr;
 use std::sync::Arc;

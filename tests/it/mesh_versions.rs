@@ -1,4 +1,6 @@
 //! Brokers that meet another release: as a neighbour, or in their own files.
+//!
+//! tier: complete
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,6 @@
 //! Messages that a read rule withholds from a subscriber with a wide filter.
+//!
+//! tier: complete
 
 use glocal_client::{Class, Client, Publish, Subscription};
 

@@ -1,4 +1,6 @@
 //! Sites in a mesh of real brokers: a hub that is the home of tenantA, and two sites behind links that a test can cut.
+//!
+//! tier: complete
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! The store behind brokers in separate processes: crashes, failing disks and clocks, encryption, and the operator's commands.
+//!
+//! tier: complete
 
 mod at_rest;
 mod commands;

@@ -79,6 +79,12 @@ pub(crate) fn reserved_address() -> SocketAddr {
     format!("127.0.0.1:{}", String::from_utf8_lossy(&output.stdout).trim()).parse().unwrap()
 }
 
+/// Sends a signal such as `TERM`. It uses the shell's own `kill`, because a minimal system lacks the program.
+pub(crate) fn signal(pid: u32, name: &str) {
+    let status = Command::new("sh").arg("-c").arg(format!("kill -{name} {pid}")).status().unwrap();
+    assert!(status.success());
+}
+
 /// Returns the resident memory of a process in bytes.
 pub(crate) fn resident(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();

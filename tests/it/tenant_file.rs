@@ -1,4 +1,6 @@
 //! `glocal tenant apply` with real brokers, two hops from the home: its dry run is the apply without the change.
+//!
+//! tier: complete
 
 mod files;
 mod pairs;

@@ -6,6 +6,7 @@
 mod cases;
 mod catalogue;
 mod circles;
+mod declarations;
 mod errors;
 mod layers;
 mod links;

@@ -201,7 +201,7 @@ async def flood(logins, url, pid):
         strangers = [asyncio.create_task(keep_trying(url, data)) for data in kinds * 200]
         await asyncio.sleep(1)
         beside = statistics.median(await asyncio.to_thread(measure, 300))
-        late = await asyncio.to_thread(Device, url, logins[1])
+        late = await asyncio.to_thread(Device, url, logins[-1])
         same("a device of another network logs in during the flood", late.code, 0)
         late.close()
         for task in strangers:

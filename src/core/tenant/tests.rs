@@ -39,6 +39,7 @@ fn numbers_and_handles_outlive_changes_of_the_bundle() {
     assert!(third.ever("nobody").is_none());
 }
 
+// tier: complete
 #[test]
 fn a_node_numbers_a_bounded_number_of_tenants() {
     let mut held = tenants(&["acme"]);

@@ -279,6 +279,7 @@ mod tests {
         most
     }
 
+    // tier: complete
     #[tokio::test]
     async fn a_large_operation_takes_its_own_size_and_one_read() {
         for size in [200_000, 1 << 20, MAX_PAYLOAD_BYTES_CEILING as usize] {

@@ -33,6 +33,7 @@ fn numbers_make_different_filters() {
     assert_eq!(all.len(), 20_000);
 }
 
+// tier: complete
 #[test]
 fn many_filters_come_are_found_and_go() {
     let load = node::load(&clock(), 100, 20_000).unwrap();

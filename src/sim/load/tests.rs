@@ -84,6 +84,7 @@ fn star(brokers: usize) -> Vec<Ends> {
     (1..brokers).map(|node| [0, node]).collect()
 }
 
+// tier: complete
 #[test]
 fn one_publish_crosses_each_edge_of_a_hundred_brokers_once() {
     let mut meshes = vec![(tree(100), 99)];

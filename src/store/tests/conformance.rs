@@ -143,6 +143,7 @@ async fn the_local_store_conforms() {
 
 #[tokio::test]
 async fn on_postgres_the_store_conforms() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let opened = std::cell::Cell::new(0);
     let open = || {

@@ -49,6 +49,7 @@ fn rows_without_a_head_are_named_and_keep_the_master_key_until_they_are_given_up
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_rows_without_a_head_are_found_between_all_others() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let first = cluster.broker("r/a");
     await_active(&first);

@@ -37,6 +37,7 @@ fn await_move(store: &Local) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_commits_and_reads_continue_beside_a_checkpoint() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let (a, term) = active(&cluster).await;
     cluster.sql(GATE);
@@ -64,6 +65,7 @@ async fn on_postgres_commits_and_reads_continue_beside_a_checkpoint() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_commit_to_a_full_memtable_makes_no_checkpoint_itself() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let (a, term) = active(&cluster).await;
     cluster.sql(GATE);
@@ -85,6 +87,7 @@ async fn on_postgres_a_commit_to_a_full_memtable_makes_no_checkpoint_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_checkpoint_of_an_earlier_term_stores_nothing() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let (a, term) = active(&cluster).await;
     cluster.sql(GATE);
@@ -105,6 +108,7 @@ async fn on_postgres_a_checkpoint_of_an_earlier_term_stores_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_database_that_has_lost_only_a_checkpoint_loses_no_row() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let (a, term) = active(&cluster).await;
     let first = await_active(&a);
@@ -125,6 +129,7 @@ async fn on_postgres_a_database_that_has_lost_only_a_checkpoint_loses_no_row() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_role_that_may_create_no_function_makes_checkpoints_in_its_commits() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     cluster.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC, glocal, pg_database_owner");
     let (a, term) = active(&cluster).await;

@@ -1,4 +1,6 @@
 //! Cells on a real server: faults, the operator's commands, and costs.
+//!
+//! tier: complete
 
 use std::io::Read;
 use std::sync::Arc;
@@ -75,6 +77,7 @@ fn urls_have_no_secrets_and_errors_do_not_repeat_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_commit_is_stored_once_and_never_after_its_term() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let relay = Relay::new(cluster.port);
     let a = started(cluster.broker_with("r/a", relay.port, cluster.key_file(), Limits::DEFAULT));
@@ -127,6 +130,7 @@ async fn on_postgres_a_commit_is_stored_once_and_never_after_its_term() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_memory_never_outlives_what_the_database_has() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let relay = Relay::new(cluster.port);
     let a = started(cluster.broker_with("r/a", relay.port, cluster.key_file(), Limits::DEFAULT));
@@ -184,6 +188,7 @@ impl<F: FnOnce()> Read for Interrupted<F> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_the_first_source_and_the_first_session_raise_the_version() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let a = cluster.broker("r/a");
     await_active(&a);
@@ -201,6 +206,7 @@ async fn on_postgres_the_first_source_and_the_first_session_raise_the_version() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_streams_move_rotate_and_are_erased() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let t = || tenant("t");
     let embedded = Site::new();
@@ -284,6 +290,7 @@ async fn on_postgres_streams_move_rotate_and_are_erased() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_work_is_bounded_and_no_checkpoint_costs_the_lease() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let a = Arc::new(cluster.broker("r/a"));
     let role = Role::Active { term: await_active(&a) };
@@ -351,6 +358,7 @@ async fn on_postgres_work_is_bounded_and_no_checkpoint_costs_the_lease() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_nothing_is_stored_without_a_synchronous_commit() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let a = started(cluster.broker_with("r/a", cluster.port, cluster.key_file(), SMALL));
     await_active(&a);

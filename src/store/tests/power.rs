@@ -135,6 +135,7 @@ fn no_cut_shows_a_value_in_an_upgrade_commit_checkpoint_replay_or_compaction() {
     assert!(occurs("checkpoint") && !occurs("top-secret"));
 }
 
+// tier: complete
 #[test]
 fn shrinking_the_database_survives_a_power_cut_and_a_failed_sync() {
     // Each sync is the failing one once.

@@ -69,6 +69,7 @@ async fn confirms_only_replicated_commits(cluster: &Cluster, port: u16) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_no_setting_of_a_role_confirms_a_commit_without_the_standby() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     cluster.sql("ALTER DATABASE glocal SET statement_timeout = '1min'");
     let warnings = init(cluster.database(cluster.port), &cluster).unwrap().warnings;
@@ -77,8 +78,10 @@ async fn on_postgres_no_setting_of_a_role_confirms_a_commit_without_the_standby(
 }
 
 /// `GLOCAL_POOL_MODE` chooses another mode of the pooler.
+// tier: complete
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_behind_pgbouncer_no_setting_confirms_a_commit_without_the_standby() {
+    needs!("openssl", "pgbouncer", "postgres");
     let cluster = Cluster::new();
     let mode = std::env::var("GLOCAL_POOL_MODE").unwrap_or_else(|_| "transaction".to_owned());
     let port = cluster.shell(&format!("postgres_start_pooler \"$DB\" {mode}")).parse().unwrap();
@@ -87,6 +90,7 @@ async fn on_postgres_behind_pgbouncer_no_setting_confirms_a_commit_without_the_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_cell_has_one_set_of_tables_and_finds_it_behind_a_silent_address() {
+    needs!("openssl", "postgres");
     let cluster = Cluster::new();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let a = cluster.broker_with("r/a", cluster.port, cluster.key_file(), Limits::DEFAULT);
@@ -122,6 +126,7 @@ async fn on_postgres_a_cell_has_one_set_of_tables_and_finds_it_behind_a_silent_a
 /// `GLOCAL_QUEUE_ROUNDS` sets the number of times that the queue fills and drains.
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_the_tables_of_a_queue_stay_bounded_without_autovacuum() {
+    needs!("openssl", "postgres");
     const JOBS: u64 = 64;
     let rounds = std::env::var("GLOCAL_QUEUE_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());
     let cluster = Cluster::new();

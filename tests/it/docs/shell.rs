@@ -33,8 +33,8 @@ document_until() {
 document_has_lines() { [ -e "$1" ] && [ "$(wc -l <"$1")" -ge "$2" ]; }
 "#;
 
-/// Runs all steps, and returns all that they have printed. An error names the line of the first difference.
-pub(super) fn run(steps: &[Step], binary: &Path) -> Result<String, String> {
+/// Runs all steps. An error names the line of the first difference.
+pub(super) fn run(steps: &[Step], binary: &Path) -> Result<(), String> {
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path();
     for name in ["bin", "results", "cwd"] {
@@ -56,7 +56,6 @@ pub(super) fn run(steps: &[Step], binary: &Path) -> Result<String, String> {
     let shell = command.output().unwrap();
 
     let mut unfinished = Ok(());
-    let mut all = String::new();
     for (index, step) in steps.iter().enumerate() {
         let read = |suffix| {
             let bytes = std::fs::read(directory.join(format!("results/{index:04}.{suffix}")));
@@ -68,9 +67,6 @@ pub(super) fn run(steps: &[Step], binary: &Path) -> Result<String, String> {
             continue;
         }
         let printed = ports.in_output(&read("out").unwrap_or_default());
-        if step.kind != Kind::Until {
-            all += &printed;
-        }
         let expected: Vec<String> = step.expected.iter().map(|line| line.replace(HOST, "localhost")).collect();
         let problem = match read("status").as_deref().map(str::trim) {
             Some("0") if matches(&expected, &printed.lines().collect::<Vec<_>>()) => continue,
@@ -80,7 +76,7 @@ pub(super) fn run(steps: &[Step], binary: &Path) -> Result<String, String> {
         };
         return Err(format!("{}: '{}' {problem}\n--- it printed:\n{printed}", step.line, step.command));
     }
-    unfinished.map(|()| all)
+    unfinished
 }
 
 /// Returns a script that writes each command's output and status to separate files.

@@ -31,6 +31,7 @@ impl Drop for Cluster {
 
 #[test]
 fn on_postgres_ten_commands_lead_to_the_first_query() {
+    needs!("mosquitto", "openssl", "postgres", "python");
     let text = text(PAGE).unwrap();
     let mut steps = page::steps(&text).unwrap();
     let typed: Vec<&Step> = steps.iter().filter(|step| step.kind != page::Kind::Until).collect();

@@ -69,6 +69,7 @@ impl Plant {
 
 #[test]
 fn a_running_site_heals_after_a_wrong_clock() {
+    needs!("faketime");
     let plant = Plant::start(Machine::new());
     // The days are beyond the life of the values, of the bundle and of the certificates, and before all of them.
     for day in [2_i32, 40, 400, -400] {
@@ -94,6 +95,7 @@ fn a_running_site_heals_after_a_wrong_clock() {
 
 #[test]
 fn a_site_that_started_with_a_wrong_clock_heals() {
+    needs!("faketime");
     let mut plant = Plant::start(Machine::new());
     for day in [2, 40, 400, -400] {
         plant.broker.kill();
@@ -112,6 +114,7 @@ fn a_site_that_started_with_a_wrong_clock_heals() {
 
 #[test]
 fn a_site_heals_after_a_full_disk() {
+    needs!("faketime", "user_namespaces");
     let site = Machine::new();
     let disk = SmallDisk::mount(&site.path("state"));
     let mut plant = Plant::start(site);
@@ -134,6 +137,7 @@ fn a_site_heals_after_a_full_disk() {
 
 #[test]
 fn a_site_heals_after_a_cut_that_has_outlasted_its_bundle_or_its_certificate() {
+    needs!("faketime");
     let plant = Plant::start(Machine::new());
     for day in [40, 100] {
         plant.hub.broker.signal(Signal::STOP);
@@ -154,6 +158,7 @@ fn a_site_heals_after_a_cut_that_has_outlasted_its_bundle_or_its_certificate() {
 
 #[test]
 fn after_ten_starts_of_a_site_an_import_at_either_end_repeats_nothing() {
+    needs!("faketime");
     let mut plant = Plant::start(Machine::new());
     let put = |plant: &Plant, subject: &str| {
         soon_says(&plant.device, &plant.at_site(&format!("stream put {subject} x --id {subject}")), "at site plant");
@@ -182,6 +187,7 @@ fn after_ten_starts_of_a_site_an_import_at_either_end_repeats_nothing() {
 
 #[test]
 fn a_site_that_starts_without_its_store_in_a_cut_learns_of_the_loss_from_its_controller() {
+    needs!("faketime");
     let mut plant = Plant::start(Machine::new());
     plant.broker.kill();
     plant.hub.broker.kill();
@@ -200,6 +206,7 @@ fn a_site_that_starts_without_its_store_in_a_cut_learns_of_the_loss_from_its_con
 
 #[test]
 fn a_first_start_in_a_cut_misses_no_streams() {
+    needs!("faketime");
     let mut hub = Hub::start(&[]);
     let site = Machine::new();
     let token = hub.broker_token("plant/b1", 4000);
@@ -214,6 +221,7 @@ fn a_first_start_in_a_cut_misses_no_streams() {
 
 #[test]
 fn a_pull_behind_a_silent_edge_gets_no_job() {
+    needs!("faketime");
     let mut plant = Plant::start(Machine::new());
     let (hq, mill) = (&plant.hub.machine, Machine::new());
     mill.ok(&["join", &plant.hub.broker_token("mill/b1", 4010), "--no-start"]);
@@ -241,6 +249,7 @@ fn a_pull_behind_a_silent_edge_gets_no_job() {
 
 #[test]
 fn the_hint_about_a_time_to_live_works_in_the_bucket_of_a_nats_client() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let hq = &hub.machine;
     let config = r#"{"name":"KV_b","subjects":["$KV.b.>"],"max_msgs_per_subject":1,"allow_rollup_hdrs":true,"deny_delete":true,"discard":"new"}"#;

@@ -9,6 +9,7 @@ use crate::support::eventually_blocking;
 
 #[test]
 fn commands_name_each_broker_that_may_run_with_old_rules() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     Machine::new().ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
     let revoke = || hub.machine.command(&["revoke", "--agent", "acme/plant/w", "--wait", "100ms", "--json"]).output();
@@ -39,6 +40,7 @@ fn commands_name_each_broker_that_may_run_with_old_rules() {
 
 #[test]
 fn the_warning_of_a_failed_fetch_ends_when_the_controller_is_back() {
+    needs!("faketime");
     let mut hub = Hub::start(&[]);
     let site = Machine::new();
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);

@@ -13,6 +13,7 @@ fn last_day(site: &Machine) -> i64 {
 
 #[test]
 fn a_site_outlasts_a_cut_from_the_worst_moment_and_renews_when_it_is_back() {
+    needs!("faketime");
     let mut hub = Hub::start(&["--away-days", "20"]);
     let site = Machine::new();
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);

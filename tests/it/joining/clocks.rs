@@ -14,6 +14,7 @@ fn start_of_certificate(machine: &Machine, file: &str) -> i64 {
 
 #[test]
 fn a_controller_that_started_with_its_clock_ahead_repairs_its_files() {
+    needs!("faketime");
     let mut hub = Hub::start(&[]);
     let connects = |hub: &Hub| hub.machine.command(&["whoami"]).output().unwrap().status.success().then_some(());
     let first_end = hub.broker.ask("status")["bundle"]["expires"].as_i64().unwrap();
@@ -38,6 +39,7 @@ fn a_controller_that_started_with_its_clock_ahead_repairs_its_files() {
 
 #[test]
 fn the_date_of_http_answers_follows_a_clock_that_is_set_back() {
+    needs!("faketime");
     // Each thread would have its own cached date.
     let hub = Hub::start_with(&[], &["runtime_threads=1"]);
     let date_after = |days: i64| {
@@ -52,6 +54,7 @@ fn the_date_of_http_answers_follows_a_clock_that_is_set_back() {
 
 #[test]
 fn agents_and_brokers_replace_certificates_from_a_clock_that_was_ahead() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let device = hub.joined_agent("press");
     let site = Machine::new();
@@ -83,6 +86,7 @@ fn agents_and_brokers_replace_certificates_from_a_clock_that_was_ahead() {
 
 #[test]
 fn an_administrator_revokes_a_certificate_that_begins_in_the_future() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let (thief, honest) = (hub.joined_agent("press"), hub.joined_agent("lathe"));
     let set_day = |day: i64| [&hub.machine, &thief, &honest].map(|machine| machine.set_day(day));
@@ -113,6 +117,7 @@ fn an_administrator_revokes_a_certificate_that_begins_in_the_future() {
 
 #[test]
 fn a_broker_that_started_with_its_clock_ahead_bridges_when_the_clock_is_corrected() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let (site, device) = (Machine::new(), Machine::new());
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
@@ -131,6 +136,7 @@ fn a_broker_that_started_with_its_clock_ahead_bridges_when_the_clock_is_correcte
 
 #[test]
 fn a_grant_that_expired_by_a_wrong_clock_returns_with_the_right_one() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let machine = &hub.machine;
     machine.ok(&["fabric", "add", "tenant", "beta"]);

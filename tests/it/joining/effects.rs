@@ -12,6 +12,7 @@ fn unread(machine: &Machine, line: &str) -> Option<i32> {
 
 #[test]
 fn a_reader_that_leaves_stops_no_change_and_hides_no_failure() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let hq = &hub.machine;
     let [list, devices, logins, pages] = ["list", "devices", "logins", "man"].map(|name| hq.path(name));
@@ -30,6 +31,7 @@ fn a_reader_that_leaves_stops_no_change_and_hides_no_failure() {
 
 #[test]
 fn a_renewal_a_pause_or_a_deletion_says_what_it_has_not_done() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let hq = &hub.machine;
     let root = hq.path("state/fabric/root/root.pem");

@@ -27,6 +27,7 @@ fn credentials(token: &str) -> String {
 
 #[test]
 fn routes_without_a_region_follow_the_rfc_and_those_with_one_stay() {
+    needs!("curl", "faketime", "openssl");
     let hub = Hub::start(&[]);
     hub.broker_token("plant/b1", 4000);
     let device = Machine::new();
@@ -56,6 +57,7 @@ fn routes_without_a_region_follow_the_rfc_and_those_with_one_stay() {
 
 #[test]
 fn a_request_is_accepted_or_refused_with_its_true_reason() {
+    needs!("curl", "faketime", "openssl");
     let hub = Hub::start(&[]);
     let user = credentials(&hub.machine.ok(&["token", "create", "--agent", "acme/hq/press-*", "--uses", "9"]));
     let device = Machine::new();
@@ -91,6 +93,7 @@ fn a_request_is_accepted_or_refused_with_its_true_reason() {
 
 #[test]
 fn the_manual_has_the_rule_and_a_template_for_subjects_of_active_directory() {
+    needs!("faketime", "openssl");
     let manual = crate::tidy::text("docs/SECURITY.md").unwrap();
     let device = Machine::new();
     let name_of = |subject: &str| {

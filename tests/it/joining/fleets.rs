@@ -13,6 +13,7 @@ topic = 'spBv1.0/{region}/{agent}/#'
 
 #[test]
 fn an_administrators_rule_waits_for_old_brokers_and_then_confines_each_device() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let operator = &hub.machine;
     let site = Machine::new();

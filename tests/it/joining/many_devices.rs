@@ -23,6 +23,7 @@ fn listed(machine: &Machine, line: &str, field: &str) -> Vec<String> {
 
 #[test]
 fn an_administrator_enrols_a_list_with_long_lives_and_a_later_run_renews_it() {
+    needs!("faketime");
     let hub = Hub::start(&["--tenant", "beta"]);
     let (hq, desk) = (&hub.machine, Machine::new());
     said(hq, "fabric add tenant beta --regions hq --administrators hq/boss", 0);
@@ -72,6 +73,7 @@ fn an_administrator_enrols_a_list_with_long_lives_and_a_later_run_renews_it() {
 
 #[test]
 fn enrol_names_the_devices_that_are_not_confined_or_cannot_connect() {
+    needs!("faketime");
     let hub = Hub::start(&["--tenant", "beta"]);
     let hq = &hub.machine;
     let rule = |access| {
@@ -99,6 +101,7 @@ fn enrol_names_the_devices_that_are_not_confined_or_cannot_connect() {
 
 #[test]
 fn a_broker_names_the_clients_that_still_use_an_ending_certificate() {
+    needs!("curl", "faketime", "openssl");
     let hub = Hub::start(&[]);
     let (hq, device) = (&hub.machine, hub.joined_agent("press"));
     let keys = device.path("config/keys/press");
@@ -153,6 +156,7 @@ fn a_broker_names_the_clients_that_still_use_an_ending_certificate() {
 
 #[test]
 fn one_command_makes_a_broker_the_site_of_its_tenants() {
+    needs!("faketime");
     let hub = Hub::start(&["--tenant", "beta", "--tenant", "gamma"]);
     let (hq, site) = (&hub.machine, Machine::new());
     let create = "token create --broker plant/b1 --port 4000 --nats-port 4002";

@@ -13,6 +13,7 @@ fn edit_plan(hub: &Hub, edit: impl FnOnce(String) -> String) {
 
 #[test]
 fn a_broker_that_waits_for_its_controller_says_why_and_stops() {
+    needs!("faketime");
     let mut hub = Hub::start(&[]);
     let site = Machine::new();
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
@@ -45,6 +46,7 @@ fn a_broker_that_waits_for_its_controller_says_why_and_stops() {
 
 #[test]
 fn a_host_may_end_with_a_dot() {
+    needs!("faketime");
     let hub = Hub::start(&["--host", "localhost."]);
     hub.joined_agent("press").ok(&["whoami"]);
 
@@ -63,6 +65,7 @@ fn a_host_may_end_with_a_dot() {
 
 #[test]
 fn the_name_of_a_removed_context_is_free_for_another_fabric() {
+    needs!("faketime");
     let token = |hub: &Hub, name: &str| hub.machine.ok(&["token", "create", "--agent", &format!("acme/hq/{name}")]);
     let first = Hub::start(&[]);
     let device = first.joined_agent("dev");
@@ -93,6 +96,7 @@ fn the_name_of_a_removed_context_is_free_for_another_fabric() {
 
 #[test]
 fn a_setting_of_the_plan_that_a_broker_does_not_take_is_named_with_its_step() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let site = Machine::new();
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
@@ -125,6 +129,7 @@ fn a_setting_of_the_plan_that_a_broker_does_not_take_is_named_with_its_step() {
 
 #[test]
 fn each_metric_has_help_in_the_format_that_its_reader_asks_for() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     hub.machine.ok(&["pub", "orders.new", "x"]);
     let url = format!("http://{}/metrics", hub.broker.ops());
@@ -148,6 +153,7 @@ fn each_metric_has_help_in_the_format_that_its_reader_asks_for() {
 
 #[test]
 fn status_names_the_step_if_the_system_refuses_bbr_or_a_lower_priority() {
+    needs!("faketime");
     let hub = Hub::start_with(&[], &["bridge_port=0"]);
     let _firewall = UdpSocket::bind(("127.0.0.1", hub.port)).unwrap();
     let site = Machine::new();

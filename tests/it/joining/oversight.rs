@@ -21,6 +21,7 @@ fn joined_site(hub: &Hub) -> Machine {
 
 #[test]
 fn a_damaged_store_and_the_age_of_a_backup_reach_the_controller_also_after_its_restart() {
+    needs!("curl", "faketime");
     let mut hub = Hub::start(&[]);
     let site = joined_site(&hub);
     let hq = &hub.machine;
@@ -51,6 +52,7 @@ fn a_damaged_store_and_the_age_of_a_backup_reach_the_controller_also_after_its_r
 
 #[test]
 fn a_report_is_bounded_text_and_only_a_broker_can_send_one() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     let site = joined_site(&hub);
     let post = |identity: &[String], body: &str| {
@@ -86,6 +88,7 @@ fn a_report_is_bounded_text_and_only_a_broker_can_send_one() {
 
 #[test]
 fn a_restarted_controller_misses_only_the_brokers_that_have_called() {
+    needs!("curl", "faketime");
     let mut hub = Hub::start(&[]);
     let site = joined_site(&hub);
     hub.broker_token("plant/b2", 5000);
@@ -114,6 +117,7 @@ fn a_restarted_controller_misses_only_the_brokers_that_have_called() {
 
 #[test]
 fn a_broker_that_keeps_changing_its_version_does_not_keep_the_disk_busy() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     let site = joined_site(&hub);
     let stored_after = |version: u64| {
@@ -142,6 +146,7 @@ fn curl_as(site: &Machine, words: &[&str]) -> String {
 
 #[test]
 fn only_the_regular_calls_of_a_broker_share_a_connection() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     let site = joined_site(&hub);
     let connections = |path: &str| {
@@ -157,6 +162,7 @@ fn only_the_regular_calls_of_a_broker_share_a_connection() {
 
 #[test]
 fn a_broker_cannot_bill_a_tenant_that_it_does_not_serve() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     let site = joined_site(&hub);
     let hq = &hub.machine;

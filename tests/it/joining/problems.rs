@@ -94,6 +94,7 @@ impl rustls::client::danger::ServerCertVerifier for AnyServer {
 
 #[test]
 fn an_ended_certificate_is_critical_only_with_its_key_and_until_it_is_renewed_or_revoked() {
+    needs!("curl", "faketime");
     let hub = Hub::start(&[]);
     let hq = &hub.machine;
     let [press, drill, thief] = ["press", "drill", "thief"].map(|name| {
@@ -148,6 +149,7 @@ fn an_ended_certificate_is_critical_only_with_its_key_and_until_it_is_renewed_or
 
 #[test]
 fn a_clients_own_limit_is_a_warning_and_a_full_quota_is_critical_while_it_lasts() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let (hq, press) = (&hub.machine, hub.joined_agent("press"));
     let plan = hq.path("state/fabric/plan.toml");

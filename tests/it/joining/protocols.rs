@@ -29,6 +29,7 @@ async fn is_enrolment(at: SocketAddr, tls: rustls::ClientConfig) -> bool {
 
 #[test]
 fn each_protocol_of_a_controller_admits_only_its_own_certificates() {
+    needs!("faketime");
     let single = reserved_address();
     let hub = Hub::start_with(&[], &[&format!("single_port={}", single.port())]);
     let device = hub.joined_agent("press");

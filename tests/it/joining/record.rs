@@ -25,6 +25,7 @@ fn author(machine: &Machine, words: &str) -> String {
 
 #[test]
 fn local_commands_are_logged_with_their_user_also_if_the_controller_was_off() {
+    needs!("faketime");
     let Hub { mut broker, machine: hq, .. } = Hub::start_with(&[], &QUIET);
     assert!(author(&hq, "plan: added tenant acme").starts_with("user "));
     broker.kill();
@@ -61,6 +62,7 @@ fn local_commands_are_logged_with_their_user_also_if_the_controller_was_off() {
 
 #[test]
 fn changes_of_an_administrator_are_logged_with_its_name() {
+    needs!("faketime");
     let hub = Hub::start_with(&[], &QUIET);
     let hq = &hub.machine;
     let created = hq.json(&["token", "create", "--agent", "acme/hq/press", "--context", "admin", "--json"]);
@@ -80,6 +82,7 @@ fn changes_of_an_administrator_are_logged_with_its_name() {
 
 #[test]
 fn a_store_logs_who_has_purged_deleted_and_erased() {
+    needs!("faketime");
     let hub = Hub::start_with(&[], &QUIET);
     let (hq, press) = (&hub.machine, hub.joined_agent("press"));
     said(hq, "stream create log", 0);

@@ -25,6 +25,7 @@ filter = "news.>"
 
 #[test]
 fn a_new_tenant_has_no_grant_of_a_removed_one_and_the_removal_lists_them() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let machine = &hub.machine;
     let (plan, rules) = (machine.path("state/fabric/plan.toml"), machine.path("rules.toml"));

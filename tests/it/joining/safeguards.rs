@@ -28,6 +28,7 @@ fn is_closed(hq: &Machine) -> bool {
 
 #[test]
 fn the_last_administrator_of_a_closed_tenant_is_revoked_only_with_its_flag() {
+    needs!("faketime");
     let hub = closed_hub();
     let hq = &hub.machine;
     let token = hq.ok(&["token", "create", "--agent", "acme/hq/adder"]);
@@ -58,6 +59,7 @@ fn the_last_administrator_of_a_closed_tenant_is_revoked_only_with_its_flag() {
 
 #[test]
 fn a_removal_a_plan_or_a_file_opens_a_closed_tenant_only_with_its_flag() {
+    needs!("faketime");
     let hub = closed_hub();
     let hq = &hub.machine;
     let open = file(hq, "open.toml", &rules_of("admin"));
@@ -89,6 +91,7 @@ fn a_removal_a_plan_or_a_file_opens_a_closed_tenant_only_with_its_flag() {
 
 #[test]
 fn a_new_administrator_of_a_closed_tenant_is_told_how_it_gives_itself_rules() {
+    needs!("faketime");
     let hub = closed_hub();
     let hq = &hub.machine;
     says(hq, "fabric add tenant acme --administrators hq/boss", 0, "lock its administrator hq/boss out");
@@ -108,6 +111,7 @@ fn a_new_administrator_of_a_closed_tenant_is_told_how_it_gives_itself_rules() {
 
 #[test]
 fn an_administrator_revokes_a_client_whose_token_has_ended_beside_a_similar_name() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let hq = &hub.machine;
     let enrol = |name: &str| {
@@ -123,6 +127,7 @@ fn an_administrator_revokes_a_client_whose_token_has_ended_beside_a_similar_name
 
 #[test]
 fn a_revocation_by_enroller_outlasts_the_tokens_and_fails_for_older_records() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let hq = &hub.machine;
     let enrol = |name: &str| {

@@ -34,6 +34,7 @@ pub(super) fn native_address(machine: &Machine) -> String {
 
 #[test]
 fn each_change_of_a_site_says_what_becomes_of_its_messages() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let (hq, site, device) = (&hub.machine, Machine::new(), Machine::new());
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
@@ -83,6 +84,7 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
 
 #[test]
 fn a_site_that_is_removed_under_traffic_strands_nothing_and_its_other_tenants_go_on() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let (hq, site, device, neighbour) = (&hub.machine, Machine::new(), Machine::new(), Machine::new());
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
@@ -123,6 +125,7 @@ fn a_site_that_is_removed_under_traffic_strands_nothing_and_its_other_tenants_go
 
 #[test]
 fn a_site_with_a_new_disk_confirms_only_what_the_home_stores_until_the_operator_has_settled_the_loss() {
+    needs!("faketime");
     let hub = Hub::start(&[]);
     let (hq, device) = (&hub.machine, Machine::new());
     let join = || {

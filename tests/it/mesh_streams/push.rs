@@ -1,4 +1,6 @@
 //! Push consumers whose listeners are in another region than their home.
+//!
+//! tier: complete
 
 use glocal_client::{Message, Subscription};
 

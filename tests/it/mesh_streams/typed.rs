@@ -1,4 +1,6 @@
 //! The client's types for streams and consumers, against a real home.
+//!
+//! tier: complete
 
 use std::time::SystemTime;
 

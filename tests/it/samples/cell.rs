@@ -1,4 +1,6 @@
 //! A broker takes over the restored dump of a cell, and gives the answers that its release gave.
+//!
+//! tier: complete
 
 use serde_json::Value;
 
@@ -18,6 +20,7 @@ fn request(cell: &Running, subject: &str, body: &str) -> String {
 
 #[test]
 fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample() {
+    needs!("faketime", "openssl", "postgres");
     for (release, schema) in [(V0_5, "1"), (V0_6, "2"), (V0_7, "3"), (V0_8, "3"), (V0_9, "3")] {
         let mut cell = Running::new(Sample::further(release, "cell"), TURN_PORT);
         let database = Database::restore(&cell, "cell.sql.gz", DATABASE_PORT);

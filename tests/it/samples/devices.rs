@@ -1,6 +1,8 @@
 //! A home and a site with stored sessions and a forward continue with their stores, their exports, or their backups.
 //!
 //! Each has taken messages for the other while that one was off. Then the home was killed, and the site stopped.
+//!
+//! tier: complete
 
 use std::fs::File;
 
@@ -21,6 +23,7 @@ const SITE_STATE: &str = "nodes/east-broker/state";
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn stored_sessions_continue_from_stores_exports_and_backups() {
+    needs!("faketime", "openssl");
     for release in since(V0_7) {
         continue_from_stores_exports_and_backups(release);
     }

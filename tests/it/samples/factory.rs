@@ -1,5 +1,7 @@
 //! The fabric of the tutorial continues with its closed tenant, its streams at every site, its devices and its records of usage.
 //! `tests/upgrade/factory.py` has made it.
+//!
+//! tier: complete
 
 use std::process::Command;
 
@@ -19,6 +21,7 @@ const DATABASE_PORT: u16 = 31589;
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_factory_continues_at_the_time_of_the_sample() {
+    needs!("faketime", "mosquitto", "openssl", "postgres");
     for release in since(V0_8) {
         continues(unpacked(release, "factory"));
         a_restored_controller_keeps_its_revocation(unpacked(release, "restored"));

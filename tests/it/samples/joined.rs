@@ -1,4 +1,6 @@
 //! A controller, a joined broker and joined agents continue with their files, and each token keeps its state.
+//!
+//! tier: complete
 
 use glocal_node::config::Config;
 
@@ -34,6 +36,7 @@ fn tokens_keep_their_states(fabric: &Running) {
 
 #[test]
 fn a_joined_fabric_continues_at_the_time_of_the_sample() {
+    needs!("faketime");
     for release in since(V0_5) {
         continues(Running::new(Sample::further(release, "joined"), TURN_PORT));
     }

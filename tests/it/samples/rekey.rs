@@ -1,6 +1,8 @@
 //! A rekey that a release has begun can be finished. `tests/upgrade/rekeyed.py` has made the fabric.
 //!
 //! The broker `b1` and the client `press` have followed the rekey. The site `b2` and the client `meter` were off.
+//!
+//! tier: complete
 
 use glocal_fabric::inspect::inspect;
 use glocal_fabric::pki;
@@ -17,6 +19,7 @@ const DAY_S: i64 = 86_400;
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_rekey_is_finished_at_the_time_of_the_sample() {
+    needs!("faketime");
     for release in since(V0_7) {
         let sample = || Running::new(Sample::further(release, "rekey"), TURN_PORT);
         the_others_follow(sample());

@@ -1,4 +1,6 @@
 //! A home and a site continue with their stores, or with their exports, and copy each message once.
+//!
+//! tier: complete
 
 use super::features::{self, await_last, is_redriven, pull, put};
 use super::running::Running;
@@ -13,6 +15,7 @@ const STORES: [(&str, &str); 2] = [("sites-home", HOME_STATE), ("sites-plant", S
 /// All runs need the ports of the sample, so they are one test.
 #[test]
 fn a_home_and_a_site_continue_at_the_time_of_the_sample() {
+    needs!("faketime", "openssl");
     for release in since(V0_6) {
         continue_with_stores_and_exports(release);
     }

@@ -12,6 +12,7 @@ fn row<'t>(table: &'t str, first: &str) -> &'t str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_that_is_full_or_cut_off_is_never_current() {
+    needs!("curl");
     let sites = Sites::start().await;
     let (hq, site) = sites.users();
     for line in ["stream create readings --max-bytes 1MiB", "kv create config", "object create files"] {
@@ -77,6 +78,7 @@ async fn a_site_that_a_client_may_not_ask_is_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_lists_are_whole_or_count_what_they_lack() {
+    needs!("curl");
     let sites = Sites::start().await;
     let (hq, _) = sites.users();
     let home = sites.streams(&sites.hub, "home").await;

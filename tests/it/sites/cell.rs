@@ -38,6 +38,7 @@ fn is_active(broker: &Process) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_postgres_a_mirror_and_a_source_go_on_after_a_handover_of_the_home() {
+    needs!("openssl", "postgres");
     let fabric = Fabric::new();
     let database = Database(fabric.path().join("database"));
     let keys = database.start();

@@ -106,6 +106,7 @@ async fn workers_use_the_queue_of_a_site_and_one_that_only_collects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_reaches_the_streams_and_buckets_of_a_site() {
+    needs!("curl");
     let sites = Sites::start().await;
     let (hq, site) = sites.users();
     let collector = json!({ "sources": [{ "name": "jobs", "external": { "api": "$JS.*.API" } }] }).to_string();
@@ -156,6 +157,7 @@ async fn http_reaches_the_streams_and_buckets_of_a_site() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_mirror_denies_nothing_that_its_origin_may_have() {
+    needs!("curl");
     let mut sites = Sites::start().await;
     let (hq, site) = sites.users();
     for line in

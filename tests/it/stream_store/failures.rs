@@ -40,6 +40,7 @@ async fn put_until_full(queue: &Queue, mut next: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_refuses_only_new_messages() {
+    needs!("user_namespaces");
     let fabric = single();
     let disk = SmallDisk::mount(&state_dir(&fabric));
     let node = Process::start(&fabric, REGION_A);
@@ -76,6 +77,7 @@ async fn a_full_disk_refuses_only_new_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve() {
+    needs!("user_namespaces");
     for has_streams in [true, false] {
         let fabric = single();
         let disk = SmallDisk::mount(&state_dir(&fabric));
@@ -108,6 +110,7 @@ async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_messages_make_room_on_a_disk_that_streams_have_filled() {
+    needs!("user_namespaces");
     let fabric = single();
     let _disk = SmallDisk::mount(&state_dir(&fabric));
     let node = Process::start(&fabric, REGION_A);

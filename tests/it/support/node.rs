@@ -313,8 +313,7 @@ impl Process {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let status = Command::new("kill").arg(format!("-{name}")).arg(self.child.id().to_string()).status().unwrap();
-        assert!(status.success());
+        super::signal(self.child.id(), name);
     }
 
     /// Stops the process until the signal `CONT`. On a busy machine, its threads go on for a while after the signal is sent.

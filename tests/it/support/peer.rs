@@ -3,17 +3,19 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use glocal_core::limits::CONTROL_BYTES_MAX;
+use glocal_core::limits::{CONTROL_BYTES_MAX, SESSION_PING_MS};
 use glocal_core::name::Class;
-use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Subscribe, Welcome};
+use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Pong, Subscribe, Welcome};
 use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 use super::fabric::{Credential, Fabric};
 use super::soon;
@@ -99,8 +101,30 @@ impl Peer {
         self.send_bytes(&frame(control)).await
     }
 
-    /// Returns the next frame, or `None` if the broker has closed the connection.
+    /// Keeps the session open without reading, until the result is dropped. The broker closes a session that is silent
+    /// for a minute, and a busy machine can stretch a test that far.
+    #[must_use]
+    pub(crate) fn stop_reading(mut self) -> JoinSet<()> {
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            while self.send(Pong { token: 0 }).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(SESSION_PING_MS / 4)).await;
+            }
+        });
+        task
+    }
+
+    /// Returns the next frame that is not a ping, or `None` if the broker has closed the connection. Responds to pings.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Heard>> {
+        loop {
+            let heard = self.read_frame().await?;
+            let Some(Heard::Control(Control::Ping(ping))) = heard else { return Ok(heard) };
+            // If the broker has closed the connection, its last frames say why.
+            let _ = self.send(Pong { token: ping.token }).await;
+        }
+    }
+
+    async fn read_frame(&mut self) -> io::Result<Option<Heard>> {
         loop {
             match next_frame(&self.buffer, &FrameLimits::open(1 << 23)).map_err(io::Error::other)? {
                 Next::Control { kind, body, frame_bytes } => {
@@ -161,7 +185,7 @@ impl Peer {
     pub(crate) async fn until_closed(&mut self) -> Vec<Heard> {
         let mut heard = Vec::new();
         let read = async {
-            while let Ok(Some(next)) = self.next().await {
+            while let Ok(Some(next)) = self.read_frame().await {
                 heard.push(next);
             }
         };

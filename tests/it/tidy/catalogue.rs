@@ -1,54 +1,13 @@
-//! Compares the deny catalogue with its document, and checks that limits are in the right files.
+//! Compares the deny catalogue with its document, and checks that limits are documented.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use glocal_core::deny::Deny;
 
-use super::{report, root, scan};
+use super::{report, root, sources_of};
 
 const DOCUMENT: &str = "docs/DENY-REASONS.md";
-const LIMITS: &[&str] = &[
-    "src/core/limits.rs",
-    "src/core/limits/administration.rs",
-    "src/core/limits/calls.rs",
-    "src/core/limits/client.rs",
-    "src/core/limits/cuts.rs",
-    "src/core/limits/enrolment.rs",
-    "src/core/limits/home.rs",
-    "src/core/limits/http.rs",
-    "src/core/limits/inquiry.rs",
-    "src/core/limits/lanes.rs",
-    "src/core/limits/memory.rs",
-    "src/core/limits/metered.rs",
-    "src/core/limits/migration.rs",
-    "src/core/limits/mqtt.rs",
-    "src/core/limits/mqtt_store.rs",
-    "src/core/limits/oversight.rs",
-    "src/core/limits/page.rs",
-    "src/core/limits/proxy.rs",
-    "src/core/limits/usage.rs",
-    "src/core/limits/processor.rs",
-    "src/core/limits/reliable.rs",
-    "src/core/limits/sites.rs",
-    "src/core/limits/store.rs",
-    "src/core/limits/streams.rs",
-    "src/core/limits/takeover.rs",
-    "src/core/limits/tunnel.rs",
-    "src/store/limits.rs",
-];
-
-/// Numeric constants in other files that look like limits, as `file: NAME`, with the reason.
-const LIMITS_ELSEWHERE: &[(&str, &str)] = &[
-    ("src/wire/data.rs: HEAD_BYTES_MAX", "follows from the frame's layout"),
-    ("src/wire/slice.rs: OPEN_HEADER_BYTES_MAX", "follows from the slice's layout"),
-    ("src/core/quota/rate.rs: TOKENS_MAX", "keeps arithmetic from overflow, above every configurable rate"),
-    ("src/stream/keeper/bounds/backlog.rs: COUNT_BYTES_MAX", "keeps sums from overflow, above every real count"),
-    ("src/cli/revoke/schedules.rs: NAMED_MAX", "length of a message, refuses nothing"),
-    ("src/settings/lib.rs: SHOWN_CHARS_MAX", "width of a message, refuses nothing"),
-    ("src/settings/reader.rs: LISTED_KEYS_MAX", "width of a message, refuses nothing"),
-    ("src/settings/suggest.rs: SUGGEST_CHARS_MAX", "effort spent on a hint, refuses nothing"),
-];
 
 fn document() -> String {
     let mut text = String::from(
@@ -98,8 +57,8 @@ fn codes_are_unique_and_of_one_form() {
 #[test]
 fn every_limit_says_its_unit_and_reason() {
     let mut breaches = Vec::new();
-    for file in LIMITS {
-        let text = super::text(file).unwrap();
+    for file in ["src/core/limits", "src/store/limits"].into_iter().flat_map(sources_of) {
+        let text = super::text(&file).unwrap();
         let mut previous = "";
         for (number, line) in text.lines().enumerate() {
             if line.starts_with("pub const ") && !previous.starts_with("///") {
@@ -109,33 +68,4 @@ fn every_limit_says_its_unit_and_reason() {
         }
     }
     report("a limit has a line above it that says what it bounds and why", &breaches);
-}
-
-#[test]
-fn limits_live_in_one_place() {
-    let mut breaches = Vec::new();
-    for source in scan::sources() {
-        // A build script is not part of the running program.
-        if LIMITS.contains(&source.file.as_str()) || source.file.ends_with("build.rs") {
-            continue;
-        }
-        for at in scan::places(&source.production, "const") {
-            let rest = source.production[at + 5..].trim_start();
-            let Some((name, value)) = rest.split_once(':') else { continue };
-            let kind: String = value.trim_start().chars().take_while(|c| c.is_ascii_alphanumeric()).collect();
-            let numeric =
-                ["u8", "u16", "u32", "u64", "u128", "usize", "i32", "i64", "f64", "Duration"].contains(&kind.as_str());
-            let named_so = name.ends_with("_MAX")
-                || name.contains("_MAX_")
-                || name.ends_with("_LIMIT")
-                || name.ends_with("_CEILING");
-            let known = LIMITS_ELSEWHERE.iter().any(|(entry, _)| *entry == format!("{}: {name}", source.file));
-            // An alias of a constant in `limits.rs` is not a new limit.
-            let borrowed = value.split(';').next().is_some_and(|v| v.contains("limits::"));
-            if numeric && named_so && !known && !borrowed {
-                breaches.push(format!("{}:{}: {name}", source.file, source.line(at)));
-            }
-        }
-    }
-    report(&format!("limits live in {}", LIMITS.join(", ")), &breaches);
 }

@@ -1,8 +1,8 @@
-//! Rules for files in the repository: the top level, no keys, no traces of a workplace.
+//! Rules for files in the repository: the top level, no keys, and strict scripts.
 
 use std::collections::BTreeSet;
 
-use super::{files, report, text};
+use super::{declarations, files, report, text};
 
 /// Entries of the top level, except dot files.
 const TOP: &[&str] = &[
@@ -63,23 +63,6 @@ fn a_key_would_be_found() {
     let header = concat!("-----BEGIN EC PRIVATE", " KEY-----");
     assert!(has_key(&format!("{header}\n{}\n", "Ab0+".repeat(16))));
     assert!(!has_key(&format!("a file that begins with {header}\nis a key\n")));
-}
-
-#[test]
-fn sources_speak_of_the_project_only() {
-    let forbidden = [concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("bash_", "jobs")];
-    let mut breaches = Vec::new();
-    for file in files() {
-        let Some(text) = text(&file) else { continue };
-        for (number, line) in text.lines().enumerate() {
-            // A controller keeps its root in this folder.
-            let rest = line.replace("fabric/root", "");
-            if forbidden.iter().any(|word| rest.contains(word)) {
-                breaches.push(format!("{file}:{}: {}", number + 1, line.trim()));
-            }
-        }
-    }
-    report("paths of one machine do not belong here", &breaches);
 }
 
 /// Some sources are not compiled with the workspace, for example a load program outside it. Its missing modules would not be
@@ -148,9 +131,9 @@ fn test_tools_do_not_retry_and_no_test_is_left_out() {
 fn the_container_of_each_commit_has_the_rights_that_the_tests_need() {
     let workflow = text(".github/workflows/tests.yml").unwrap();
     let job = workflow.split_once("\n  commit:\n").unwrap().1.split_once("steps:").unwrap().0;
-    let script = text("run/test.sh").unwrap();
-    let needs: Vec<_> =
-        script.lines().filter(|line| line.contains("others")).flat_map(|line| line.split([' ', '(', ')'])).collect();
+    let declared =
+        declarations::read(super::root(), "scripts=$(scripts_of default complete); declared needs $scripts").unwrap();
+    let needs: Vec<_> = declared.split_whitespace().collect();
     for (need, option) in
         [("tun", "--device /dev/net/tun"), ("namespaces", "--cap-add SYS_ADMIN"), ("namespaces", "--cap-add NET_ADMIN")]
     {

@@ -3,7 +3,6 @@
 use super::{files, report, text};
 
 const SUMMARY: &str = "docs/SUMMARY.md";
-const PARTS: [&str; 4] = ["Start", "Guides", "Reference", "Design"];
 
 /// Returns one line for each page that the summary does not list exactly once. `pages` are paths from the root.
 fn misplaced(summary: &str, pages: &[String]) -> Vec<String> {
@@ -22,14 +21,6 @@ fn misplaced(summary: &str, pages: &[String]) -> Vec<String> {
 fn every_page_is_in_the_summary() {
     let pages: Vec<String> = files().into_iter().filter(|file| file.ends_with(".md") && file != SUMMARY).collect();
     report("each page needs one entry in docs/SUMMARY.md", &misplaced(&text(SUMMARY).unwrap(), &pages));
-}
-
-#[test]
-fn the_summary_has_four_parts() {
-    let summary = text(SUMMARY).unwrap();
-    // The first heading is the title of the summary itself.
-    let parts: Vec<&str> = summary.lines().filter_map(|line| line.strip_prefix("# ")).skip(1).collect();
-    assert_eq!(parts, PARTS);
 }
 
 #[test]

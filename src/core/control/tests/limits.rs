@@ -4,6 +4,7 @@
 use super::*;
 use crate::limits::{SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_ENDED_MAX};
 
+// tier: complete
 #[test]
 fn a_full_session_gets_an_error_and_keeps_its_subscriptions() {
     let mut world = World::new();

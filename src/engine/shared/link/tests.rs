@@ -275,6 +275,7 @@ fn count_frames(mut bytes: &[u8]) -> u64 {
     frames
 }
 
+// tier: complete
 #[test]
 fn a_lane_that_announced_too_much_forgets_and_goes_on() {
     let mut bridge = Bridge::new();
@@ -302,6 +303,7 @@ fn a_lane_that_announced_too_much_forgets_and_goes_on() {
     assert_eq!(bridge.to.link(0).edge().refused.value(), 0);
 }
 
+// tier: complete
 #[test]
 fn lanes_that_announce_much_together_begin_afresh_one_by_one() {
     let node = Node::new(1);

@@ -299,6 +299,7 @@ fn run(seed: u64, figures: &mut Figures) {
 }
 
 /// The default seeds have each kind of copy with each kind of restore. `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses others.
+// tier: complete
 #[test]
 fn copies_keep_their_guarantees_for_many_seeds() {
     let seeds = seeds_or("0..24");

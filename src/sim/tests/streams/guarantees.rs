@@ -199,6 +199,7 @@ fn run(seed: u64) -> Vec<Job> {
 }
 
 /// `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses other seeds.
+// tier: complete
 #[test]
 fn streams_keep_their_guarantees_for_many_seeds() {
     let seeds = seeds_or("0..20");

@@ -305,6 +305,7 @@ fn run(seed: u64) -> u64 {
 }
 
 /// `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses other seeds.
+// tier: complete
 #[test]
 fn sessions_keep_their_guarantees_for_many_seeds() {
     let mut orders = 0;

@@ -5,6 +5,8 @@
 //!
 //! A restore may lose and repeat orders, so a second test has restores and no orders. There the value that was written last must also
 //! win, once all stores have had it, as long as its store or a site that can return it was not restored.
+//!
+//! tier: complete
 
 use std::collections::BTreeSet;
 

@@ -544,6 +544,7 @@ impl Fleet {
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.div_ceil(6), ..ProptestConfig::default() })]
 
+    // tier: complete
     #[test]
     fn names_within_their_shares_lose_nothing_and_are_never_refused(events in prop::collection::vec(event(), 20..70)) {
         let mut fleet = Fleet::new();

@@ -23,6 +23,7 @@ fn assert_shares(sent: &[u64], weights: &[u32]) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 5, ..ProptestConfig::default() })]
 
+    // tier: complete
     #[test]
     fn backlogged_tenants_share_by_weight(weights in prop::collection::vec(1u32..=16, 2..=20), seed: u64) {
         let mut random = Random(seed);
@@ -268,6 +269,7 @@ fn ten_seconds(tenants: &[(u32, usize)]) -> Vec<u64> {
     sent
 }
 
+// tier: complete
 #[test]
 fn over_ten_seconds_shares_follow_the_weights_for_all_sizes_and_numbers() {
     let within = |tenants: &[(u32, usize)], percent: u64| {

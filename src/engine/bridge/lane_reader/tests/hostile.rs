@@ -265,6 +265,7 @@ fn partial_frames_of_all_lanes_are_bounded_together() {
     assert_eq!(lanes as usize, BRIDGE_HELD_BYTES_MAX / data.len() + 1);
 }
 
+// tier: complete
 #[test]
 fn announced_handles_of_all_lanes_are_bounded_and_freed() {
     let (mut node, _, _) = region_a();

@@ -123,6 +123,7 @@ impl Largest {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
+    // tier: complete
     #[test]
     fn every_allowed_message_size_reaches_every_subscriber_once(largest in largest()) {
         let mut line = Line::new();

@@ -204,6 +204,7 @@ fn a_lost_announcement_is_repeated() {
     assert_eq!(line.notices(A, &mut far), [LISTEN]);
 }
 
+// tier: complete
 #[test]
 fn a_home_announces_more_subjects_than_a_client_may_subscribe_to() {
     let (mut line, mut port) = Line::homed();

@@ -121,6 +121,7 @@ fn messages_for_an_unreachable_broker_count_as_lost() {
     assert!(line.is_settled());
 }
 
+// tier: complete
 #[test]
 fn messages_displaced_by_a_query_are_counted_for_the_tenant_and_the_edge() {
     let (mut line, mut alice, _far) = Line::subscribed();

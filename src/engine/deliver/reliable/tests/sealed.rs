@@ -257,6 +257,7 @@ fn a_member_in_the_middle_opens_its_copy_and_passes_the_sealed_one_on() {
     }
 }
 
+// tier: complete
 #[test]
 fn no_changed_bit_changes_what_is_delivered() {
     for class in [Class::Live, Class::Ctrl] {
