@@ -150,6 +150,8 @@ INCIDENTAL = re.compile(
     r"|label glocal_dropped_total "
     r"|\w+ glocal_site_(growth|\w+_lasts)_"
 )
+# These fields are null on the first day of a month, or if a site responds late. A list saves them as null, which allows any type.
+NULLABLE = re.compile(r"(\.counted_since|\.data\.(?:lag|cause)): \w+$")
 
 COMMANDS_WITH_SUBCOMMANDS = {"fabric", "pki", "context", "stream", "tenant", "bench", "kv", "object", "proxy"}
 
@@ -318,7 +320,7 @@ def main(arguments):
     match [argument for argument in arguments if argument != "--all"]:
         case ["list", binary, source, release]:
             names = collect(str(Path(binary).resolve()), Path(source), release, with_slow)
-            print("\n".join(sorted(name for name in names if not INCIDENTAL.match(name))))
+            print("\n".join(sorted({NULLABLE.sub(r"\1: null", name) for name in names if not INCIDENTAL.match(name)})))
         case ["check", binary]:
             check(str(Path(binary).resolve()), with_slow)
         case _:
