@@ -117,7 +117,7 @@ must 'its login is removed' login remove-login press-0003
 wait "$REMOVED" && STATUS=0 || STATUS=$?
 check 'that ends its connection and refuses the next, beside a faulty line' same "$STATUS" 4
 must 'a start passes that line' restart_proxy
-check 'and names it' has_said proxy 'logins:5: the hash is damaged.*old is refused'
+check 'and names it' has_said proxy 'logins:6: the hash is damaged.*old is refused'
 must 'the line can be removed' login remove-login old
 head -c 4096 /dev/zero >>"$RUN/logins"
 must 'so can a login, after a crash has left NUL bytes' login remove-login john.doe
