@@ -170,6 +170,8 @@ pub struct ClassCounters {
     pub written: Counter,
     /// Message copies made for edges. Those that a lane refuses or loses are also counted as drops.
     pub relayed_out: Counter,
+    /// Bytes of payload that this broker has sent again, as their origin.
+    pub retransmitted_bytes: Counter,
     /// Message copies received over edges.
     pub relayed_in: Counter,
     /// Accepted messages without a subscriber in the mesh.

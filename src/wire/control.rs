@@ -97,6 +97,11 @@ macro_rules! control {
             }
         }
 
+        $(impl $body {
+            /// Kind of this body.
+            pub const KIND: u8 = $kind;
+        })*
+
         $(impl From<$body> for Control {
             fn from(body: $body) -> Self {
                 Self::$body(body)

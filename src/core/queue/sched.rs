@@ -6,7 +6,7 @@
 //! by publishing its flood as `live`. The egress of a session is [`SessionLanes`]: control frames go first, then the
 //! session's own tenant and the observed ones take turns by bytes, each with its own `ClassQueue`.
 //!
-//! Guarantees: FIFO within a lane; every pushed byte is sent, reported as dropped, or still queued; every queue is
+//! Guarantees: FIFO within a lane, apart from urgent frames; every pushed byte is sent, reported as dropped, or still queued; every queue is
 //! bounded in memory; work-conserving; the cost of a slice does not depend on the number of tenants, and an idle tenant
 //! costs nothing. The schedulers never read a clock, and never parse or copy a frame.
 
@@ -19,6 +19,7 @@ mod longest;
 mod observed;
 mod pace;
 mod session;
+mod urgent;
 mod window;
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ pub use classes::ClassConfig;
 pub use flight::Flight;
 pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
 pub use session::{ControlOverflow, SessionLanes};
+pub use urgent::{AckedFlow, CumulativeAck, Order};
 pub use window::{Delivered, SendWindow};
 
 use crate::keys::TenantKey;
@@ -73,6 +75,8 @@ pub struct QueuedFrame {
     /// True if later frames of the lane depend on it (an announcement of a handle). It never expires and is never
     /// dropped for another frame.
     pub pinned: bool,
+    /// Rule for its position. Only a pinned frame has another one than [`Order::Fifo`].
+    pub order: Order,
     /// True if its room was granted before. It is queued even if that room is used up since.
     pub admitted: bool,
     /// Number of frames in the run.
@@ -94,6 +98,7 @@ impl QueuedFrame {
             arrival: 0,
             ttl_ms: None,
             pinned: false,
+            order: Order::Fifo,
             admitted: false,
             frames: 1,
             is_counted: false,
@@ -142,6 +147,13 @@ impl QueuedFrame {
     pub const fn pinned(mut self) -> Self {
         self.pinned = true;
         self
+    }
+
+    /// Returns the frame as a pinned one with a rule for its position.
+    #[must_use]
+    pub const fn pinned_as(mut self, order: Order) -> Self {
+        self.order = order;
+        self.pinned()
     }
 
     /// Returns the length of both parts.

@@ -4,7 +4,7 @@
 //! - A message of a session here is stored by `crate::deliver::publish`.
 //! - A message of another broker is delivered in sequence (`arrive`) and acknowledged once it is in all lanes
 //!   ([`flush`]).
-//! - Messages without an acknowledgement are retransmitted ([`tick`]).
+//! - Messages without an acknowledgement are probed for, and retransmitted if they are lost ([`tick`]).
 //! - Acknowledgements and refusals of other brokers are processed in `on_routed`.
 //!
 //! The state is in [`crate::shared::flows`]. Each lock belongs to one tenant and class, and is never held while waiting.
@@ -26,12 +26,14 @@ use crate::shared::Shared;
 use crate::shared::flows::{OwedAck, Waiting};
 
 mod arrival;
+mod probe;
 mod request;
 mod retransmit;
+mod sending;
 
 pub(crate) use arrival::{Arrived, arrive};
 pub(crate) use request::unserved;
-pub(crate) use retransmit::{begin_incarnation, incarnations, no_responders, on_routed};
+pub(crate) use retransmit::{Retransmitter, begin_incarnation, incarnations, no_responders, on_routed};
 pub use retransmit::{poll_work, tick};
 
 /// Queues everything in a batch for its targets. Then sends acknowledgements and refusals to the origins of the
@@ -162,6 +164,11 @@ pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: B
     let edge = &routes.hop(broker)?.edge;
     let link = shared.link(edge.key())?;
     link.edge().may_send(tenant).then(|| FirstHop { edge: edge.key(), bridge: edge.bridge() })
+}
+
+/// Returns true if a new message of a reliable class is kept for a broker.
+pub(crate) fn takes_copies(routes: &Routes, broker: BrokerIndex) -> bool {
+    routes.hop(broker).is_some() || routes.is_missed(broker)
 }
 
 /// Acknowledges completed publishes to their sessions.

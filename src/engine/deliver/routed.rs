@@ -1,9 +1,8 @@
 //! Sends and forwards *routed* control frames, which go from one broker to another on behalf of a tenant, over any number of hops.
 //!
 //! They travel in the lanes of the tenant, count against its limits, and use only edges that allow it. Most use the
-//! `ctrl` lane. A frame that must stay behind messages of another class uses the lane of that class. Brokers on the
-//! path forward them without reading the content. They may be lost like any frame, so the sender must repeat them if
-//! they have to arrive.
+//! `ctrl` lane, where they overtake messages but not each other. A `LossQuery` stays behind the messages in its lane. They may be lost
+//! like any frame, so the sender must repeat them if they have to arrive.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,13 +10,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::HOPS_MAX;
+use glocal_core::limits::{CONTROL_BYTES_MAX, HOPS_MAX};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::queue::sched::{Pushed, QueuedFrame};
+use glocal_core::queue::sched::{AckedFlow, CumulativeAck, Order, Pushed, QueuedFrame};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_wire::control::{Control, Routed};
+use glocal_wire::control::{Control, Delivered, LossQuery, Routed};
 
 use crate::message::encoder::append;
 use crate::shared::Shared;
@@ -59,7 +58,7 @@ pub fn send(shared: &Shared, tenant: &Tenant, target: BrokerIndex, control: &Con
     send_behind(shared, tenant, Class::Ctrl, target, || control, now)
 }
 
-/// Sends a control frame to another broker, behind all frames already queued in the tenant's lane of `class`. `make`
+/// Sends a control frame to another broker in the tenant's lane of `class`. `make`
 /// builds the frame under the lock of that lane. Returns true if the frame was queued.
 pub(crate) fn send_behind<C: Borrow<Control>>(
     shared: &Shared,
@@ -121,10 +120,15 @@ fn queue(
     let brokers = shared.brokers();
     let pushed = link.inbox().push_batch(|lanes| {
         let Some(routed) = make() else { return Pushed::DroppedNewest };
+        let is_urgent = is_urgent(class, &routed);
+        let ack = cumulative_ack(ends, &routed).filter(|_| is_urgent);
         let mut frame = BytesMut::new();
         append(&mut frame, &routed.into());
-        let frame = QueuedFrame::new(frame.freeze()).pinned();
+        let frame = QueuedFrame::new(frame.freeze()).pinned_as(if is_urgent { Order::Urgent } else { Order::Fifo });
         let pushed = lanes.push(tenant.key(), class, frame, &handles, &brokers, now);
+        if let Some(ack) = ack.filter(|_| pushed == Pushed::Queued) {
+            lanes.sched_mut().merge_last(tenant.key(), ack);
+        }
         if let Pushed::DroppedOldest { frames, .. } = pushed {
             // The frame has displaced messages, which are lost under their own reason.
             let reason = lanes.sched().lost_by();
@@ -137,4 +141,20 @@ fn queue(
         Some(Pushed::DroppedNewest) | None => lost(DropReason::Unsaid),
         Some(Pushed::DroppedOldest { .. } | Pushed::Queued) => true,
     }
+}
+
+/// Returns true if a frame may overtake the messages in a lane of `class`.
+pub(crate) fn is_urgent(class: Class, routed: &Routed) -> bool {
+    class == Class::Ctrl && routed.kind != LossQuery::KIND
+}
+
+fn cumulative_ack(ends: Ends, routed: &Routed) -> Option<CumulativeAck> {
+    if routed.kind != Delivered::KIND {
+        return None;
+    }
+    let Control::Delivered(body) = Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX).ok()?? else {
+        return None;
+    };
+    let flow = AckedFlow { from: ends.origin, to: ends.target, incarnation: body.incarnation, class: body.class };
+    Some(CumulativeAck { flow, through: body.through })
 }

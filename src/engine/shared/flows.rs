@@ -39,8 +39,11 @@ use crate::message::sender::Sender;
 use crate::shared::home_queues::Queues;
 use crate::shared::pullers::Pullers;
 
+pub(crate) mod deferred;
 mod waiting;
 
+use deferred::Deferred;
+pub(crate) use deferred::DeferredMessage;
 pub(crate) use waiting::{CompositeAck, Waiting};
 
 /// Message that is buffered (*stored*) in memory. One from a session here is kept until its targets have it, and one from another broker
@@ -197,6 +200,8 @@ pub(crate) struct Flow {
     pub(crate) class: Class,
     /// Memory for stored messages.
     pub(crate) budget: Budget,
+    /// Messages that wait for a place in `outgoing`. It is locked before `outgoing`.
+    pub(crate) deferred: Mutex<Deferred>,
     pub(crate) outgoing: Mutex<Outgoing<Arc<StoredMessage>, Waiting>>,
     pub(crate) incoming: Mutex<Incoming<Arc<StoredMessage>>>,
     /// Deliveries of messages in `incoming`, by origin and its incarnation. It is locked after `incoming`.
@@ -214,6 +219,7 @@ impl Flow {
         Arc::new(Self {
             class,
             budget: Budget::new(accounts.iter().cloned()),
+            deferred: Mutex::default(),
             outgoing: Mutex::default(),
             incoming: Mutex::default(),
             deliveries: Mutex::default(),
@@ -225,7 +231,10 @@ impl Flow {
 
     /// Returns true if no message is stored.
     fn is_empty(&self) -> bool {
-        self.outgoing.lock().is_idle() && self.incoming.lock().is_idle() && self.orphans.lock().is_empty()
+        self.deferred.lock().is_empty()
+            && self.outgoing.lock().is_idle()
+            && self.incoming.lock().is_idle()
+            && self.orphans.lock().is_empty()
     }
 
     /// Wakes all sessions that wait for room.
@@ -344,6 +353,12 @@ impl Reliable {
             windows.extend(flow.outgoing.lock().snapshots(now).map(|snapshot| (flow.class, snapshot)));
         }
         windows
+    }
+
+    /// Returns true if a copy that was accepted until the time `until` still waits for its path to a reachable broker.
+    pub(crate) fn holds_back(&self, tenant: TenantKey, class: Class, until: Time) -> bool {
+        let flows = self.known(tenant).filter(|_| class.is_reliable());
+        flows.is_some_and(|flows| flows.of(class).outgoing.lock().holds_back(until))
     }
 
     /// Returns the incarnation of another broker, or zero if it is unknown.

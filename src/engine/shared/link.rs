@@ -17,7 +17,7 @@ use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
-use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Pushed, QueuedFrame};
+use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Order, Pushed, QueuedFrame};
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
 use glocal_wire::control::{AnnounceBroker, ForgetHandles};
@@ -121,8 +121,13 @@ impl Announced {
 
     #[inline]
     fn knows(&self, handles: &Handles) -> bool {
-        handles.brokers.iter().all(|(broker, incarnation)| self.knows_broker(broker.0, *incarnation))
+        self.knows_brokers(handles)
             && handles.sender.as_ref().is_none_or(|sender| self.senders.contains(&sender.handle()))
+    }
+
+    #[inline]
+    fn knows_brokers(&self, handles: &Handles) -> bool {
+        handles.brokers.iter().all(|(broker, incarnation)| self.knows_broker(broker.0, *incarnation))
     }
 
     fn knows_broker(&self, handle: u32, incarnation: u64) -> bool {
@@ -264,7 +269,11 @@ impl EdgeLanes {
             lane.write_missing(handles, brokers, &mut frames);
         }
 
-        let pushed = self.sched.push(tenant, class, QueuedFrame::new(frames.freeze()).pinned(), now, &mut self.drops);
+        // Urgent frames use the handles of brokers, but not those of senders.
+        let is_barrier = class == Class::Ctrl && (is_full || !lane.knows_brokers(handles));
+        let order = if is_barrier { Order::Barrier } else { Order::Fifo };
+        let announcement = QueuedFrame::new(frames.freeze()).pinned_as(order);
+        let pushed = self.sched.push(tenant, class, announcement, now, &mut self.drops);
         // The state changes only if the frames were queued, so that it always equals that of the receiver.
         if pushed != Pushed::DroppedNewest {
             if is_full {

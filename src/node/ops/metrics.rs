@@ -420,12 +420,13 @@ impl NodeCollector {
 
     fn tenants(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         type Read = fn(&ClassCounters) -> &Counter;
-        let families: [(&str, &str, Read); 8] = [
+        let families: [(&str, &str, Read); 9] = [
             ("published", "Messages accepted from clients", |c| &c.published),
             ("published_bytes", "Payload bytes accepted from clients", |c| &c.published_bytes),
             ("copies", "Copies for sessions: delivered, dropped or queued", |c| &c.delivered),
             ("delivered", "Copies written to sessions", |c| &c.written),
             ("relayed_out", "Copies for other brokers, including dropped ones", |c| &c.relayed_out),
+            ("retransmitted_bytes", "Payload bytes that this broker has sent again", |c| &c.retransmitted_bytes),
             ("relayed_in", "Copies received from other brokers", |c| &c.relayed_in),
             ("unmatched", "Messages without a subscriber in the fabric", |c| &c.unmatched),
             ("lost", "Copies for other brokers that were lost on the way, at this or another broker", |c| &c.lost),

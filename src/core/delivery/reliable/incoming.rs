@@ -214,6 +214,17 @@ impl<M> Incoming<M> {
         Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
     }
 
+    /// Notes a probe, which shows that its origin still waits. Returns true if the origin's next message is here, and only its delivery
+    /// is unfinished.
+    pub fn probed(&mut self, origin: BrokerIndex, incarnation: u64, now: Time) -> bool {
+        let Some(flow) = self.flows.get_mut(&origin).filter(|flow| flow.incarnation == incarnation) else {
+            return false;
+        };
+        flow.last_message = now;
+        let is_busy = flow.busy.is_some_and(|(_, since)| now < since.plus_millis(RELIABLE_WAIT_MS_MAX));
+        is_busy || flow.early.first_key_value().is_some_and(|(seq, early)| flow.is_turn(*seq, early.back))
+    }
+
     /// Notes a new incarnation of the origin. Returns the kept messages of earlier ones: their missing predecessors
     /// will never arrive.
     pub fn restarted(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {

@@ -1,10 +1,12 @@
 //! Sending side of reliable delivery between brokers. It keeps each message that has entered at this broker, and retransmits it
 //! until all its target brokers have acknowledged it.
 //!
-//! Copies for one target are sent in sequence, within its window. A copy is sent again after a time-out, after a change
-//! of the path, or after the target or a broker on the path has reported a loss. If a target begins a new incarnation
-//! or is unreachable for too long, its copies are returned as [`Orphan`]s. The caller sends those for a queue group to
-//! another member.
+//! A target's window limits its unacknowledged copies, and publishers wait for it in turn (`waiters`). The copies are sent in sequence,
+//! as fast as the path delivers them (`flight_limit`). A copy is retransmitted only on evidence: a new first hop, a report of a full
+//! lane, or a probe that has arrived without it (`probing`).
+//!
+//! If a target begins a new incarnation or is unreachable for too long, its copies are returned as [`Orphan`]s. The caller sends those
+//! for a queue group to another member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,17 +15,20 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::Budget;
-use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX};
+use crate::limits::{RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX};
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
 use crate::quota::memory::Trim as _;
 use crate::time::Time;
 
+mod flight_limit;
 mod held;
+mod probing;
 mod returned;
+mod sending;
 mod target;
-mod transfer;
+mod waiters;
 
 use target::{DoneCopy, Target, UnackedCopy};
 
@@ -38,6 +43,15 @@ pub struct FirstHop {
     pub edge: EdgeKey,
     /// Number of the bridge of that edge.
     pub bridge: u64,
+}
+
+/// Route to a target.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The first hop.
+    pub way: FirstHop,
+    /// Round-trip time by the costs of its edges, in milliseconds.
+    pub round_trip_ms: u64,
 }
 
 /// Target of a message.
@@ -80,6 +94,19 @@ pub struct Sending<M> {
     pub step: Step,
     /// The message.
     pub message: M,
+    /// True if the copy was sent before.
+    pub is_retransmission: bool,
+}
+
+/// Result of [`Outgoing::accept`].
+#[derive(Debug)]
+pub struct Accepted<M> {
+    /// Sequence number of the message.
+    pub seq: u64,
+    /// Fields of the copies that must be sent now, in the order of the targets. The others follow from [`Outgoing::due`].
+    pub steps: SmallVec<[Option<Step>; 4]>,
+    /// Copies of earlier messages, which must be sent first.
+    pub earlier: Vec<Sending<M>>,
 }
 
 /// Copy whose target is gone, or has no member of a queue group any more.
@@ -140,10 +167,18 @@ pub enum AckError {
 /// Copies that are due now.
 #[derive(Debug)]
 pub struct Due<M> {
-    /// Copies to send. Those for one target are in sequence.
+    /// Copies to send, in sequence. Those of one message should share a frame.
     pub sendings: Vec<Sending<M>>,
     /// Copies that were given up, with their targets.
     pub orphans: Vec<(BrokerIndex, Orphan<M>)>,
+    /// Targets that need a probe with the current time, behind the copies. [`Outgoing::echoed`] takes its echo.
+    pub probes: Vec<BrokerIndex>,
+}
+
+impl<M> Default for Due<M> {
+    fn default() -> Self {
+        Self { sendings: Vec::new(), orphans: Vec::new(), probes: Vec::new() }
+    }
 }
 
 /// Load of one target, for status output.
@@ -153,7 +188,7 @@ pub struct Snapshot {
     pub target: BrokerIndex,
     /// Bytes that were sent and are not acknowledged.
     pub in_flight_bytes: usize,
-    /// Bytes that may be in flight.
+    /// Bytes that may be unacknowledged.
     pub window_bytes: usize,
     /// Number of unacknowledged messages, including those not sent yet.
     pub unacknowledged: usize,
@@ -169,6 +204,8 @@ struct Unacknowledged<M> {
     bytes: usize,
     waiting: u32,
     receipt: Receipt,
+    /// Targets whose copies had to wait, if the message has several.
+    unsent: Vec<(BrokerIndex, FirstHop)>,
 }
 
 #[derive(Debug)]
@@ -244,9 +281,38 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// any one message.
     #[must_use]
     pub fn room(&self, brokers: impl IntoIterator<Item = BrokerIndex>, bytes: usize, budget: &Budget) -> bool {
-        let fits = |target: &Target| target.copies.is_empty() || target.bytes + bytes <= target.window.bytes();
-        let may_keep = self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX;
-        may_keep && budget.fits(bytes) && brokers.into_iter().all(|broker| self.targets.get(&broker).is_none_or(fits))
+        let fits = |broker| self.targets.get(&broker).is_none_or(|target| target.fits(bytes, 0));
+        self.may_keep(bytes) && budget.fits(bytes) && brokers.into_iter().all(fits)
+    }
+
+    /// Returns true if the limit for all targets together allows `bytes` more.
+    #[must_use]
+    pub const fn may_keep(&self, bytes: usize) -> bool {
+        self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX
+    }
+
+    /// Returns true if the windows of all `brokers` take a message of `bytes` from `publisher` now. Otherwise the publisher has a place in
+    /// the queue of each full window, and must ask again at each tick to keep it.
+    pub fn take_turn(
+        &mut self,
+        publisher: u64,
+        brokers: impl IntoIterator<Item = BrokerIndex>,
+        bytes: usize,
+        now: Time,
+    ) -> bool {
+        let mut has_turn = true;
+        for broker in brokers {
+            let Some(target) = self.targets.get_mut(&broker) else { continue };
+            let ahead = target.waiters.bytes_ahead(publisher, now);
+            if target.fits(bytes, ahead) {
+                // A publisher that waits for a slow target must not hold up the others at a fast one.
+                target.waiters.leave(publisher);
+            } else {
+                target.waiters.wait(publisher, bytes, now);
+                has_turn = false;
+            }
+        }
+        has_turn
     }
 
     /// Returns the size in bytes of the copies that a broker has not acknowledged, and the age of the oldest in milliseconds.
@@ -256,12 +322,26 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.targets.get(&broker).and_then(lag).unwrap_or_default()
     }
 
+    /// Returns true if a copy that was accepted until the time `until` has yet to be sent to a reachable target.
+    #[must_use]
+    pub fn holds_back(&self, until: Time) -> bool {
+        let reachable = self.targets.values().filter(|target| target.unreachable_since.is_none());
+        reachable.filter_map(|target| target.copies.get(target.sent)).any(|copy| copy.since <= until)
+    }
+
     /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
     pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
         self.newest_receipt += 1;
         // The one copy stands for the caller. It keeps the receipt open until all real copies are added.
         self.receipts.insert(self.newest_receipt, Waiting { to, copies: 1, targets });
         Receipt(self.newest_receipt)
+    }
+
+    /// Keeps a receipt open until one more call of [`Self::release`].
+    pub fn retain(&mut self, receipt: Receipt) {
+        if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
+            waiting.copies = waiting.copies.saturating_add(1);
+        }
     }
 
     /// Notes that one copy under a receipt is done, or that the caller sends no more. Returns the result after the last
@@ -295,9 +375,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
     }
 
-    /// Accepts a message for the targets in `wanted`. Returns its sequence number and, in the order of `wanted`, the
-    /// fields of those copies that must be sent now. The others follow from [`Self::due`]. A message without targets
-    /// gets a number but is not kept, since no acknowledgement would arrive for it.
+    /// Accepts a message for the targets in `wanted`. A message without targets gets a number but is not kept, since no
+    /// acknowledgement would arrive for it.
     pub fn accept(
         &mut self,
         message: M,
@@ -306,24 +385,35 @@ impl<M: Clone, R> Outgoing<M, R> {
         receipt: Receipt,
         budget: &Budget,
         now: Time,
-    ) -> (u64, SmallVec<[Option<Step>; 4]>) {
+    ) -> Accepted<M> {
         self.newest += 1;
         let seq = self.newest;
+        let mut accepted = Accepted { seq, steps: SmallVec::new(), earlier: Vec::new() };
         if wanted.is_empty() {
-            return (seq, SmallVec::new());
+            return accepted;
         }
 
         let copies = u32::try_from(wanted.len()).unwrap_or(u32::MAX);
         let counting = u32::try_from(wanted.iter().filter(|wanted| wanted.counts).count()).unwrap_or(u32::MAX);
         self.kept += bytes;
         budget.take(bytes);
-        self.unacknowledged.insert(seq, Unacknowledged { message, bytes, waiting: copies, receipt });
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
             waiting.copies = waiting.copies.saturating_add(counting);
         }
-        let steps =
-            wanted.iter().map(|wanted| self.targets.entry(wanted.broker).or_default().add(seq, bytes, wanted, now));
-        (seq, steps.collect())
+        let mut unsent = Vec::new();
+        for one in wanted {
+            let step = self.targets.entry(one.broker).or_default().add(seq, bytes, one, now);
+            if step.is_none() && wanted.len() > 1 {
+                unsent.extend(one.way.map(|way| (one.broker, way)));
+            }
+            accepted.steps.push(step);
+        }
+        let has_unsent = !unsent.is_empty();
+        self.unacknowledged.insert(seq, Unacknowledged { message, bytes, waiting: copies, receipt, unsent });
+        if has_unsent {
+            self.join_steps(&mut accepted, wanted, now);
+        }
+        accepted
     }
 
     /// Handles an acknowledgement by `from`. [`Self::restarted`] must know its incarnation already. Adds results of
@@ -352,7 +442,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         target.last_acknowledgement = now;
         let mut done = SmallVec::new();
         let freed_bytes = target.remove_through(through, now, &mut done);
-        target.note_gap(gap, freed_bytes > 0, now);
+        target.note_gap(gap, now);
 
         for DoneCopy { seq, counts } in done {
             let receipt = self.copy_done(seq, counts, budget);
@@ -381,53 +471,15 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// short pause.
     pub fn dropped(&mut self, seq: u64, now: Time) {
         for target in self.targets.values_mut() {
-            if let Ok(at) = target.copies.binary_search_by_key(&seq, |copy| copy.seq)
-                && at < target.sent
-            {
-                target.window.lost(seq, target.newest_sent);
-                target.rewind(at);
-                target.gap_since = None;
-                let pause = target.window.round_trip_micros().unwrap_or(0).max(RELIABLE_FULL_LANE_MS * 1000);
-                target.not_before = now.plus_micros(pause);
-            }
+            target.overflowed(seq, now);
         }
     }
 
-    /// Returns the copies to send now, and those that are given up. `way` returns the first hop towards a broker.
-    pub fn due(&mut self, now: Time, budget: &Budget, way: impl Fn(BrokerIndex) -> Option<FirstHop>) -> Due<M> {
-        let mut due = Due { sendings: Vec::new(), orphans: self.refuse_blocked(now, budget) };
-        let mut lost = Vec::new();
-        for (broker, target) in &mut self.targets {
-            if target.copies.is_empty() {
-                continue;
-            }
-            let is_lost = target.look(way(*broker), now);
-            if is_lost {
-                lost.push(*broker);
-                continue;
-            }
-
-            // A missing first copy is sent again once. New copies follow as far as the window allows.
-            let mut retransmit = target.missing && target.sent > 0;
-            target.missing = false;
-            while let Some((copy, step)) = target.next(retransmit, now) {
-                retransmit = false;
-                if let Some(stored) = self.unacknowledged.get(&copy.seq) {
-                    due.sendings.push(Sending {
-                        seq: copy.seq,
-                        target: *broker,
-                        groups: copy.groups.clone(),
-                        step,
-                        message: stored.message.clone(),
-                    });
-                }
-            }
+    /// Handles the echo of the probe that was sent to `from` at the time `probe`. It never acknowledges a message.
+    pub fn echoed(&mut self, from: BrokerIndex, probe: Time, now: Time) {
+        if let Some(target) = self.targets.get_mut(&from) {
+            target.echoed(probe, now);
         }
-
-        for broker in lost {
-            due.orphans.extend(self.give_up(broker, budget).into_iter().map(|orphan| (broker, orphan)));
-        }
-        due
     }
 
     /// Forgets targets that were idle for long, and frees the capacity that a burst has left.

@@ -8,11 +8,14 @@ use smallvec::SmallVec;
 
 use super::Budget;
 use super::incoming::{Deliverer, Incoming, Position, Verdict};
-use super::outgoing::{AckError, Finished, FirstHop, Outgoing, Receipt, ReceivedAck, Sending, Step, Wanted};
+use super::outgoing::{
+    Accepted, AckError, Finished, FirstHop, Outgoing, Receipt, ReceivedAck, Route, Sending, Step, Wanted,
+};
 use crate::limits::{
     MEMORY_STEP_BYTES, RELIABLE_BACKOFF_MS_MAX, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX,
     RELIABLE_FLOWS_MAX, RELIABLE_GIVE_UP_MS, RELIABLE_IDLE_MS, RELIABLE_KEPT_BYTES_MAX, RELIABLE_NODE_BYTES_MAX,
-    RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST,
+    RELIABLE_SILENT_MS_MAX, RELIABLE_TICK_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MIN,
+    RELIABLE_WINDOW_BYTES_FIRST,
 };
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
@@ -21,6 +24,7 @@ use crate::quota::memory::{Account, MemoryBounds, Pool};
 use crate::time::Time;
 
 mod hostile;
+mod slow_paths;
 
 const ORIGIN: BrokerIndex = BrokerIndex(9);
 const TARGETS: u32 = 3;
@@ -38,6 +42,10 @@ fn budget_of(bytes: usize) -> Budget {
 
 fn way(bridge: u64) -> Option<FirstHop> {
     Some(FirstHop { edge: EdgeKey(0), bridge })
+}
+
+fn route(bridge: u64) -> Option<Route> {
+    way(bridge).map(|way| Route { way, round_trip_ms: 0 })
 }
 
 fn wanted(broker: u32, bridge: u64) -> Wanted {
@@ -157,8 +165,10 @@ impl World {
         }
         self.next += 1;
         let receipt = self.outgoing.receipt(self.next, u32::try_from(wanted.len()).unwrap());
-        let (seq, steps) = self.outgoing.accept(self.next, BYTES, &wanted, receipt, &self.budget, self.now);
+        let Accepted { seq, steps, earlier } =
+            self.outgoing.accept(self.next, BYTES, &wanted, receipt, &self.budget, self.now);
         assert_eq!(seq, self.next);
+        self.send(earlier);
         for (wanted, step) in wanted.iter().zip(steps) {
             self.chosen.push((wanted.broker.0 as usize, seq));
             if let Some(step) = step {
@@ -170,12 +180,18 @@ impl World {
 
     fn due(&mut self) {
         let bridge = self.bridge;
-        let due = self.outgoing.due(self.now, &self.budget, |_| way(bridge));
-        for Sending { seq, target, step, message, .. } in due.sendings {
+        let due = self.outgoing.due(self.now, &self.budget, |_| route(bridge));
+        self.send(due.sendings);
+        // Probes overtake everything here, so they also cause needless retransmissions.
+        due.probes.into_iter().for_each(|target| self.outgoing.echoed(target, self.now, self.now));
+        self.give_up(due.orphans.into_iter().map(|(_, orphan)| orphan).collect());
+    }
+
+    fn send(&mut self, sendings: Vec<Sending<u64>>) {
+        for Sending { seq, target, step, message, .. } in sendings {
             assert_eq!(seq, message);
             self.far[target.0 as usize].coming.push((seq, step));
         }
-        self.give_up(due.orphans.into_iter().map(|(_, orphan)| orphan).collect());
     }
 
     fn give_up(&mut self, orphans: Vec<super::outgoing::Orphan<u64>>) {
@@ -315,7 +331,7 @@ proptest! {
 }
 
 fn send(outgoing: &mut Outgoing<u64, u64>, wanted: &[Wanted], budget: &Budget, now: Time) -> (u64, Vec<Option<Step>>) {
-    let (seq, steps) = outgoing.accept(0, BYTES, wanted, Receipt::default(), budget, now);
+    let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, wanted, Receipt::default(), budget, now);
     (seq, steps.to_vec())
 }
 
@@ -465,25 +481,22 @@ fn the_tenant_that_stores_most_gives_way_first() {
 }
 
 #[test]
-fn time_outs_and_new_paths_retransmit_and_full_lanes_pause() {
+fn new_paths_retransmit_and_full_lanes_pause() {
     let mut outgoing = Outgoing::<u64, u64>::default();
     let budget = budget();
     let now = Time(5);
     let due = |outgoing: &mut Outgoing<u64, u64>, now, bridge| {
-        let due = outgoing.due(now, &budget, |_| way(bridge));
+        let due = outgoing.due(now, &budget, |_| route(bridge));
         due.sendings.iter().map(|sending| (sending.seq, sending.step.back)).collect::<Vec<_>>()
     };
     (0..3).for_each(|_| drop(send(&mut outgoing, &[wanted(0, 0)], &budget, now)));
     assert_eq!(due(&mut outgoing, now, 0), []);
-    let later = now.plus_millis(RELIABLE_TIMEOUT_MS_FIRST);
-    assert_eq!(due(&mut outgoing, later, 0), [(1, 0), (2, 1), (3, 1)], "in sequence");
-    assert_eq!(due(&mut outgoing, later.plus_millis(RELIABLE_TIMEOUT_MS_FIRST), 0), [], "it backs off");
-    assert_eq!(due(&mut outgoing, later.plus_millis(2 * RELIABLE_TIMEOUT_MS_FIRST), 0), [(1, 0), (2, 1), (3, 1)]);
-    let soon = later.plus_millis(2 * RELIABLE_TIMEOUT_MS_FIRST + 1);
-    assert_eq!(due(&mut outgoing, soon, 1), [(1, 0), (2, 1), (3, 1)], "at once over another bridge");
-    outgoing.dropped(2, soon);
-    assert_eq!(due(&mut outgoing, soon.plus_millis(1), 1), [], "not into the full lane");
-    assert_eq!(due(&mut outgoing, soon.plus_millis(50), 1), [(2, 1), (3, 1)]);
+    outgoing.dropped(2, now);
+    assert_eq!(due(&mut outgoing, now.plus_millis(1), 0), [], "not into the full lane");
+    assert_eq!(due(&mut outgoing, now.plus_millis(50), 0), [(2, 1), (3, 1)]);
+    outgoing.dropped(3, now.plus_millis(51));
+    assert_eq!(due(&mut outgoing, now.plus_millis(100), 0), [], "the report may be about the first transmission");
+    assert_eq!(due(&mut outgoing, now.plus_millis(101), 1), [(1, 0), (2, 1), (3, 1)], "at once over another bridge");
 }
 
 /// A longer queue on the path delays everything, but loses nothing.
@@ -504,7 +517,11 @@ fn late_copies_are_not_retransmitted_while_acknowledgements_arrive() {
             )
             .unwrap();
     };
-    let sent = |outgoing: &mut Outgoing<u64, u64>, now| outgoing.due(now, &budget, |_| way(0)).sendings.len();
+    let sent = |outgoing: &mut Outgoing<u64, u64>, now| {
+        let due = outgoing.due(now, &budget, |_| route(0));
+        assert!(due.sendings.is_empty());
+        due.probes.len()
+    };
     // The path is short, so that the time-out is the shortest.
     send(&mut outgoing, &[wanted(0, 0)], &budget, now);
     acknowledge(&mut outgoing, 1, now.plus_millis(1));
@@ -517,7 +534,7 @@ fn late_copies_are_not_retransmitted_while_acknowledgements_arrive() {
     }
     // Then no more acknowledgements arrive.
     assert_eq!(sent(&mut outgoing, now.plus_millis(RELIABLE_TIMEOUT_MS_MIN - 10)), 0);
-    assert_eq!(sent(&mut outgoing, now.plus_millis(RELIABLE_BACKOFF_MS_MAX)), 5, "what is missing");
+    assert_eq!(sent(&mut outgoing, now.plus_millis(RELIABLE_BACKOFF_MS_MAX)), 1, "only a probe");
 }
 
 #[test]
@@ -532,19 +549,19 @@ fn copies_still_in_a_local_lane_are_neither_late_nor_given_up() {
     for _ in 0..3_000 {
         now = now.plus_millis(RELIABLE_TICK_MS);
         outgoing.hold(now, |of| (Some(of) == way(0)).then_some(queued));
-        let due = outgoing.due(now, &budget, |_| way(0));
-        assert!(due.sendings.is_empty() && due.orphans.is_empty(), "at {now:?}");
+        let due = outgoing.due(now, &budget, |_| route(0));
+        assert!(due.sendings.is_empty() && due.probes.is_empty() && due.orphans.is_empty(), "at {now:?}");
     }
     // The copy has left its lane. Frames that were queued later, and other lanes, do not restart its time-out.
     let mut later = |millis, since: Option<Time>| {
         let at = now.plus_millis(millis);
         outgoing.hold(at, |_| since);
-        outgoing.due(at, &budget, |_| way(0)).sendings.len()
+        outgoing.due(at, &budget, |_| route(0)).probes.len()
     };
     assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST - 1, Some(now)), 0, "the wait begins when it leaves");
-    assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST, Some(now)), 2);
-    assert_eq!(later(2 * RELIABLE_TIMEOUT_MS_FIRST, None), 0);
-    assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST + RELIABLE_BACKOFF_MS_MAX, None), 2);
+    assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST, Some(now)), 1);
+    assert_eq!(later(2 * RELIABLE_TIMEOUT_MS_FIRST - 1, None), 0);
+    assert_eq!(later(2 * RELIABLE_TIMEOUT_MS_FIRST, None), 1);
 }
 
 #[test]
@@ -566,7 +583,7 @@ fn a_gap_is_closed_before_the_time_out() {
     let now = now.plus_millis(20);
     (0..3).for_each(|_| drop(send(&mut outgoing, &[wanted(0, 0)], &budget, now)));
     let seqs = |outgoing: &mut Outgoing<u64, u64>, now| {
-        outgoing.due(now, &budget, |_| way(0)).sendings.iter().map(|s| s.seq).collect::<Vec<_>>()
+        outgoing.due(now, &budget, |_| route(0)).sendings.iter().map(|s| s.seq).collect::<Vec<_>>()
     };
     let mut gap = |outgoing: &mut Outgoing<u64, u64>, now| {
         outgoing
@@ -581,24 +598,28 @@ fn a_gap_is_closed_before_the_time_out() {
     };
     gap(&mut outgoing, now.plus_millis(10));
     assert_eq!(seqs(&mut outgoing, now.plus_millis(10)), [], "it may still come");
-    gap(&mut outgoing, now.plus_millis(20));
-    assert_eq!(seqs(&mut outgoing, now.plus_millis(20)), [2], "the one that is missing");
-    assert_eq!(seqs(&mut outgoing, now.plus_millis(21)), []);
+    let probe = now.plus_millis(RELIABLE_TIMEOUT_MS_MIN / 2);
+    assert_eq!(outgoing.due(probe, &budget, |_| route(0)).probes, [BrokerIndex(0)]);
+    outgoing.echoed(BrokerIndex(0), probe, probe.plus_millis(10));
+    assert_eq!(seqs(&mut outgoing, probe.plus_millis(10)), [2], "the one that is missing");
+    gap(&mut outgoing, probe.plus_millis(50));
+    outgoing.echoed(BrokerIndex(0), probe, probe.plus_millis(50));
+    assert_eq!(seqs(&mut outgoing, probe.plus_millis(5_000)), [], "old news cause no second retransmission");
 }
 
 #[test]
 fn a_target_out_of_reach_or_silent_is_given_up_in_the_end() {
-    for reachable in [false, true] {
+    for (reachable, limit_ms) in [(false, RELIABLE_GIVE_UP_MS), (true, RELIABLE_SILENT_MS_MAX)] {
         let mut outgoing = Outgoing::<u64, u64>::default();
         let budget = budget();
         let now = Time(5);
         let receipt = outgoing.receipt(7, 2);
         outgoing.accept(0, BYTES, &[wanted(0, 0), in_group(0, "g")][..1], receipt, &budget, now);
         assert_eq!(outgoing.release(receipt), None);
-        let route = |_| way(0).filter(|_| reachable);
+        let route = |_| route(0).filter(|_| reachable);
         assert!(outgoing.due(now, &budget, route).orphans.is_empty());
-        assert!(outgoing.due(now.plus_millis(RELIABLE_GIVE_UP_MS - 1), &budget, route).orphans.is_empty());
-        let mut orphans = outgoing.due(now.plus_millis(RELIABLE_GIVE_UP_MS), &budget, route).orphans;
+        assert!(outgoing.due(now.plus_millis(limit_ms - 1), &budget, route).orphans.is_empty());
+        let mut orphans = outgoing.due(now.plus_millis(limit_ms), &budget, route).orphans;
         assert_eq!(orphans.len(), 1);
         let orphans = [orphans.remove(0).1];
         assert!(orphans[0].plain && outgoing.is_idle() && budget.used() == 0);
@@ -616,20 +637,20 @@ fn copies_for_groups_without_members_are_redirected_under_the_same_receipt() {
     assert!(outgoing.restarted(BrokerIndex(0), 9, &budget).is_empty(), "no target yet");
     let receipt = outgoing.receipt(7, 1);
     let known = Wanted { incarnation: 4, ..in_group(0, "g") };
-    let (seq, steps) = outgoing.accept(0, BYTES, &[known], receipt, &budget, now);
+    let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, &[known], receipt, &budget, now);
     assert_eq!(steps[0], Some(Step { back: 0, incarnation: 4 }));
     outgoing.release(receipt);
     assert!(outgoing.restarted(BrokerIndex(0), 4, &budget).is_empty());
     assert!(outgoing.restarted(BrokerIndex(0), 3, &budget).is_empty(), "old news");
     let orphans = outgoing.restarted(BrokerIndex(0), 5, &budget);
     assert_eq!(orphans[0].groups.as_slice(), std::slice::from_ref(&group));
-    let (second, _) = outgoing.accept(0, BYTES, &[in_group(1, "g")], orphans[0].receipt, &budget, now);
+    let Accepted { seq: second, .. } = outgoing.accept(0, BYTES, &[in_group(1, "g")], orphans[0].receipt, &budget, now);
     assert!(second > seq && outgoing.release(orphans[0].receipt).is_none());
     // The second target has no member left; the third one takes the message.
     assert!(outgoing.no_member(BrokerIndex(0), second, &group).is_none(), "it was not asked");
     let orphan = outgoing.no_member(BrokerIndex(1), second, &group).unwrap();
     assert!(outgoing.no_member(BrokerIndex(1), second, &group).is_none(), "once");
-    let (third, _) = outgoing.accept(0, BYTES, &[in_group(2, "g")], orphan.receipt, &budget, now);
+    let Accepted { seq: third, .. } = outgoing.accept(0, BYTES, &[in_group(2, "g")], orphan.receipt, &budget, now);
     assert!(outgoing.release(orphan.receipt).is_none());
     let mut finished = Vec::new();
     outgoing
@@ -661,10 +682,11 @@ fn a_message_without_targets_is_not_kept() {
     let budget = budget();
     let now = Time(5);
     let receipt = outgoing.receipt(7, 0);
-    let (seq, steps) = outgoing.accept(0, BYTES, &[], receipt, &budget, now);
+    let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, &[], receipt, &budget, now);
     assert_eq!((seq, steps.len(), outgoing.is_idle(), budget.used()), (1, 0, true, 0));
     assert_eq!(outgoing.release(receipt), Some(Finished { to: 7, targets: 0 }));
-    let (next, steps) = outgoing.accept(0, BYTES, &[wanted(0, 1)], Receipt::default(), &budget, now);
+    let Accepted { seq: next, steps, .. } =
+        outgoing.accept(0, BYTES, &[wanted(0, 1)], Receipt::default(), &budget, now);
     assert_eq!((next, steps[0].map(|step| step.back)), (2, Some(0)), "its number is not waited for");
 }
 

@@ -1,14 +1,13 @@
-//! Congestion window in bytes (RFC 5681) and retransmission time-out (RFC 6298) for reliable delivery to one target broker.
+//! Congestion window in bytes (RFC 5681) and probe timeout (RFC 6298) for reliable delivery to one target broker.
 //!
 //! There is one window for each origin, target, tenant and class. It doubles at first, then grows slowly, and is halved
 //! after a loss. It stops growing when round trips show a queue, so that it does not fill the lanes on its path. The
 //! sizes and times are in [`crate::limits`].
 
-use crate::backoff::Backoff;
 use crate::limits::{
-    RELIABLE_BACKOFF_MS_MAX, RELIABLE_QUEUE_MS, RELIABLE_TIMEOUT_MS_FIRST, RELIABLE_TIMEOUT_MS_MAX,
-    RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST, RELIABLE_WINDOW_BYTES_MAX, RELIABLE_WINDOW_BYTES_MIN,
-    SLICE_BYTES_MAX,
+    RELIABLE_BACKOFF_MS_MAX, RELIABLE_GIVE_UP_MS, RELIABLE_QUEUE_MS, RELIABLE_TIMEOUT_MS_FIRST,
+    RELIABLE_TIMEOUT_MS_MAX, RELIABLE_TIMEOUT_MS_MIN, RELIABLE_WINDOW_BYTES_FIRST, RELIABLE_WINDOW_BYTES_MAX,
+    RELIABLE_WINDOW_BYTES_MIN, SLICE_BYTES_MAX,
 };
 
 /// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an earlier packet.
@@ -29,7 +28,6 @@ pub(crate) struct Window {
     /// Least and last round-trip time on this path.
     least_micros: u64,
     last_micros: u64,
-    backoff: u32,
 }
 
 impl Default for Window {
@@ -42,13 +40,12 @@ impl Default for Window {
             variance_micros: 0,
             least_micros: u64::MAX,
             last_micros: 0,
-            backoff: 0,
         }
     }
 }
 
 impl Window {
-    /// Returns the number of bytes that may be in flight.
+    /// Returns the number of bytes that may be unacknowledged.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -60,9 +57,8 @@ impl Window {
 
     /// Notes that `bytes` were acknowledged. The window grows only if it was `used`: it doubles per round trip below
     /// the threshold, and grows by a step per round trip above it. It stops growing while its own copies wait in a
-    /// queue on the path: more of them would only wait longer, until they count as lost and are sent twice.
+    /// queue on the path: more of them would only wait longer.
     pub(crate) fn acknowledged(&mut self, bytes: usize, used: bool) {
-        self.backoff = 0;
         if self.waits_in_queue() {
             self.threshold = self.threshold.min(self.bytes);
             return;
@@ -96,14 +92,23 @@ impl Window {
         }
     }
 
-    /// Notes a time-out. The next one is longer.
-    pub(crate) fn timed_out(&mut self) {
-        self.backoff = self.backoff.saturating_add(1);
+    /// Shrinks a grown window towards `needed` bytes, after the acknowledgement of `bytes` on a path that has become slow. Half of the
+    /// freed bytes go to publishers, so that they do not wait for long.
+    pub(crate) fn shrink(&mut self, bytes: usize, needed: usize) {
+        let least = needed.max(RELIABLE_WINDOW_BYTES_FIRST).min(self.bytes);
+        self.bytes = self.bytes.saturating_sub(bytes / 2).max(least);
+    }
+
+    /// Grows to two messages of `bytes` and some small ones, unless the path has lost a message. With one message at a time, the path
+    /// would be idle for a round trip after each.
+    pub(crate) fn cover_two(&mut self, bytes: usize) {
+        if self.recover == 0 {
+            self.bytes = self.bytes.max(2 * bytes + SLICE_BYTES_MAX).min(RELIABLE_WINDOW_BYTES_MAX);
+        }
     }
 
     /// Notes a change of the path: the measured queueing delay is void.
     pub(crate) const fn rerouted(&mut self) {
-        self.backoff = 0;
         self.least_micros = u64::MAX;
         self.last_micros = 0;
     }
@@ -117,6 +122,11 @@ impl Window {
     pub(crate) fn measured(&mut self, micros: u64) {
         self.last_micros = micros;
         self.least_micros = self.least_micros.min(micros);
+        self.smooth(micros);
+    }
+
+    /// Adds the round-trip time of a message or a probe to the estimate for the timeout.
+    pub(crate) const fn smooth(&mut self, micros: u64) {
         match self.smoothed_micros {
             None => {
                 self.smoothed_micros = Some(micros);
@@ -129,16 +139,17 @@ impl Window {
         }
     }
 
-    /// Returns the time to wait for an acknowledgement before a retransmission, in microseconds.
+    /// Returns the time to wait for an acknowledgement before a probe, in microseconds.
     pub(crate) fn timeout_micros(&self) -> u64 {
-        let max = RELIABLE_BACKOFF_MS_MAX * 1000;
-        let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000).min(max);
-        let once = smoothed.saturating_add(4 * self.variance_micros.min(max)).max(RELIABLE_TIMEOUT_MS_MIN * 1000);
-        Backoff { first: once, longest: max }.nth(self.backoff).max(self.repair_micros())
+        let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000);
+        let expected = smoothed.saturating_add(self.variance_micros.saturating_mul(4));
+        let timeout = expected.clamp(RELIABLE_TIMEOUT_MS_MIN * 1000, RELIABLE_BACKOFF_MS_MAX * 1000);
+        // Behind a long queue, more than two probes in a round trip would take the share of the messages.
+        let sparing = (smoothed / 2).min(RELIABLE_GIVE_UP_MS * 1000);
+        timeout.max(sparing).max(self.repair_micros())
     }
 
-    /// Returns the time in which a bridge repairs its lost packets by itself. An earlier retransmission would only halve
-    /// the window.
+    /// Returns the time in which a bridge repairs its lost packets by itself. An earlier probe would only wait for that, too.
     fn repair_micros(&self) -> u64 {
         let micros = self.least_micros.checked_mul(LOSSY_ROUND_TRIPS + 2).unwrap_or(0);
         micros.min(RELIABLE_TIMEOUT_MS_MAX * 1000)
@@ -227,17 +238,12 @@ mod tests {
         (0..50).for_each(|_| window.measured(300_000));
         let steady = window.timeout_micros();
         assert!((300_000..400_000).contains(&steady), "{steady}");
-        window.timed_out();
-        assert_eq!(window.timeout_micros(), 2 * steady);
-        (0..80).for_each(|_| window.timed_out());
-        assert_eq!(window.timeout_micros(), RELIABLE_BACKOFF_MS_MAX * 1000);
-        window.rerouted();
-        assert_eq!(window.timeout_micros(), steady);
-        window.measured(300_000);
-        window.measured(u64::MAX / 16);
+        window.measured(10_000_000);
         assert_eq!(window.timeout_micros(), RELIABLE_BACKOFF_MS_MAX * 1000, "a late answer makes no way long");
         window.rerouted();
-        window.measured(u64::MAX / 16);
+        window.measured(10_000_000);
         assert_eq!(window.timeout_micros(), RELIABLE_TIMEOUT_MS_MAX * 1000);
+        window.measured(u64::MAX / 16);
+        assert_eq!(window.timeout_micros(), RELIABLE_GIVE_UP_MS * 1000);
     }
 }

@@ -38,7 +38,7 @@ use super::backpressure::Backpressure;
 use super::classes::{ClassConfig, ClassQueue, Pressure, quantum};
 use super::lane::Lost;
 use super::pace::Pace;
-use super::{DropReason, Drops, Pushed, QueuedFrame};
+use super::{CumulativeAck, DropReason, Drops, Pushed, QueuedFrame};
 use crate::keys::TenantKey;
 use crate::limits::{
     EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX, GRANTED_SHARE_DIVISOR, LABEL_BYTES_MAX, SLICE_BYTES_MAX, SPARE_LANES_MAX,
@@ -237,6 +237,15 @@ impl Hdwrr {
         }
         drops.add(Some(tenant), class, DropReason::LaneFull, own);
         pushed
+    }
+
+    /// Declares the urgent frame that was just queued in a tenant's `ctrl` lane to be `ack`. Of two such frames for one flow, only the
+    /// newer one is sent.
+    pub fn merge_last(&mut self, tenant: TenantKey, ack: CumulativeAck) {
+        if let Some(flow) = self.flows.get_mut(&tenant) {
+            flow.lanes.lane_mut(Class::Ctrl).merge_last(ack);
+            self.sums.update(tenant, flow, self.pool.as_ref());
+        }
     }
 
     /// Moves the next slice to the end of `out`, and adds expired frames to `drops`. Returns `None` if nothing is left,

@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 
 use bytes::{Bytes, BytesMut};
 
+use super::urgent::{CumulativeAck, Order, Urgent};
 use super::{Pushed, QueuedFrame};
 use crate::limits::{ANSWERS_TOGETHER_BYTES_MAX, LANE_KEEP_FRAMES, LIVE_AGE_MS_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
 use crate::time::Time;
@@ -64,6 +65,8 @@ pub(super) struct Lane {
     partial: Option<QueuedFrame>,
     ahead: VecDeque<QueuedFrame>,
     frames: VecDeque<QueuedFrame>,
+    /// Made for the first urgent frame or barrier. Only the `ctrl` lanes of edges have any.
+    urgent: Option<Box<Urgent>>,
     bytes: usize,
     pinned_held: usize,
 }
@@ -87,9 +90,14 @@ impl Lane {
         self.pinned_held
     }
 
-    /// Returns the time at which the first frame was queued. It may be partly sent.
+    /// Returns the time at which the oldest frame was queued. It may be partly sent.
     pub(super) fn since(&self) -> Option<Time> {
-        self.first().map(|frame| frame.queued)
+        let fronts = self.partial.iter().chain(self.ahead.front()).chain(self.frames.front());
+        fronts.chain(self.urgent_frames().next()).map(|frame| frame.queued).min()
+    }
+
+    fn urgent_frames(&self) -> impl Iterator<Item = &QueuedFrame> {
+        self.urgent.iter().flat_map(|urgent| urgent.frames())
     }
 
     pub(super) fn first(&self) -> Option<&QueuedFrame> {
@@ -98,7 +106,8 @@ impl Lane {
 
     /// Returns the bytes that count against limits: those in the lane, with the bookkeeping of every frame.
     pub(super) fn held(&self) -> usize {
-        let frames = usize::from(self.partial.is_some()) + self.ahead.len() + self.frames.len();
+        let urgent = self.urgent.as_ref().map_or(0, |urgent| urgent.len());
+        let frames = usize::from(self.partial.is_some()) + self.ahead.len() + self.frames.len() + urgent;
         self.bytes + frames * QUEUED_FRAME_OVERHEAD_BYTES
     }
 
@@ -120,8 +129,21 @@ impl Lane {
         self.bytes += frame.len();
         if frame.pinned {
             self.pinned_held += frame.held();
+            match frame.order {
+                Order::Fifo => {}
+                Order::Barrier => self.urgent.get_or_insert_default().note_barrier(),
+                Order::Urgent => return self.urgent.get_or_insert_default().push(frame),
+            }
         }
         self.frames.push_back(frame);
+    }
+
+    /// See [`Urgent::merge_last`].
+    pub(super) fn merge_last(&mut self, ack: CumulativeAck) {
+        if let Some(outdated) = self.urgent.as_mut().and_then(|urgent| urgent.merge_last(ack)) {
+            self.bytes -= outdated.len();
+            self.pinned_held -= outdated.held();
+        }
     }
 
     /// Appends an answer to the last frame if that consists of short answers, too. Thousands of separate ones would
@@ -156,11 +178,12 @@ impl Lane {
     /// Drops all frames, including a partly sent one.
     pub(super) fn clear(&mut self) -> Lost {
         let mut lost = Lost::default();
-        for frame in self.partial.take().iter().chain(&self.ahead).chain(&self.frames) {
+        for frame in self.partial.take().iter().chain(&self.ahead).chain(&self.frames).chain(self.urgent_frames()) {
             lost.add(frame);
         }
         self.bytes = 0;
         self.pinned_held = 0;
+        self.urgent = None;
         self.ahead.clear();
         self.frames.clear();
         self.give_back();
@@ -217,7 +240,7 @@ impl Lane {
         if !begin {
             return None;
         }
-        while let Some(frame) = self.ahead.pop_front().or_else(|| self.frames.pop_front()) {
+        while let Some(frame) = self.pop_front() {
             if frame.pinned {
                 self.pinned_held -= frame.held();
                 return Some(frame);
@@ -231,7 +254,20 @@ impl Lane {
         None
     }
 
+    #[inline]
+    fn pop_front(&mut self) -> Option<QueuedFrame> {
+        if let Some(urgent) = &mut self.urgent
+            && let Some(frame) = urgent.pop_before(self.ahead.front().or_else(|| self.frames.front()))
+        {
+            return Some(frame);
+        }
+        self.ahead.pop_front().or_else(|| self.frames.pop_front())
+    }
+
     fn give_back(&mut self) {
+        if let Some(urgent) = &mut self.urgent {
+            urgent.shrink_to(LANE_KEEP_FRAMES);
+        }
         for queue in [&mut self.ahead, &mut self.frames] {
             if queue.capacity() > LANE_KEEP_FRAMES {
                 queue.shrink_to(LANE_KEEP_FRAMES);

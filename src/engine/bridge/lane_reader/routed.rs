@@ -9,7 +9,7 @@ use glocal_core::tenant::Tenant;
 use glocal_wire::control::{Control, Routed};
 
 use super::{BridgeFault, Incoming, Lane, Turn};
-use crate::deliver::routed::{Ends, RoutedControl, pass_on};
+use crate::deliver::routed::{Ends, RoutedControl, is_urgent, pass_on};
 use crate::deliver::{loss_report, reliable};
 use crate::driver::Command;
 
@@ -39,7 +39,7 @@ impl Lane {
                 counters.dropped(DropReason::Unsaid, 1);
                 return Ok(());
             }
-            if !self.class.is_reliable() {
+            if !is_urgent(self.class, &routed) {
                 // The frame must stay behind earlier messages.
                 arrivals.batch.push(shared, now);
             }
@@ -49,12 +49,12 @@ impl Lane {
         match Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX) {
             Ok(Some(control)) if !matches!(control, Control::Routed(_)) => {
                 // Reports about this broker's own messages do not concern the control half.
-                let Some(control) = loss_report::on_routed(shared, tenant, origin, incarnation, control, now) else {
-                    return Ok(());
-                };
                 let batch = &mut arrivals.batch;
                 let Some(control) = reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch)
                 else {
+                    return Ok(());
+                };
+                let Some(control) = loss_report::on_routed(shared, tenant, origin, incarnation, control, now) else {
                     return Ok(());
                 };
                 if tenant.key().is_granted() {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::Wanted;
+use glocal_core::delivery::reliable::outgoing::{Accepted, Receipt, Wanted};
 use glocal_core::limits::{
     MQTT_LOSSY_LAG_MS_MAX, RELIABLE_WINDOW_BYTES_MIN, REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX,
     WORK_KEPT,
@@ -17,14 +17,17 @@ use smallvec::SmallVec;
 
 use super::awaited::Awaited;
 use super::choose::{Sessions, TargetBroker, TargetBrokers};
+use super::reserve::{is_cut_off, spare_bytes};
 use super::{Progress, Publisher};
 use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::Uncollected;
-use crate::deliver::reliable;
+use crate::deliver::reliable::{self, Retransmitter};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
-use crate::shared::flows::{Flow, Kept, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage};
+use crate::shared::flows::{
+    DeferredMessage, Flow, Kept, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage,
+};
 
 /// Collects the copies for sessions here, after those that `local` has counted already.
 ///
@@ -95,22 +98,51 @@ pub(super) fn acknowledged(
     let bytes = message.stored_bytes();
     let receipt = awaited.receipt(flow, publisher);
     let requester = awaited.requester().cloned();
-    let stored = Arc::new(StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) });
+    let stored = StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) };
 
     drop_congested(flow, message, bytes, brokers, now);
     let wanted: SmallVec<[Wanted; 4]> = brokers.iter().map(|broker| wanted(shared, routes, message, broker)).collect();
     let counted = brokers.iter().filter(|broker| broker.counts()).count();
 
+    let mut deferred = flow.deferred.lock();
     let mut outgoing = flow.outgoing.lock();
     outgoing.reaches(receipt, u32::try_from(counted).unwrap_or(u32::MAX));
-    let (seq, steps) = outgoing.accept(stored, bytes, &wanted, receipt, &flow.budget, now);
+    if let Some(queue) = deferred.reserved_by(publisher.session) {
+        let receipt = if wanted.iter().any(|one| one.counts) { receipt } else { Receipt::default() };
+        outgoing.retain(receipt);
+        flow.budget.take(bytes);
+        queue.push(DeferredMessage { stored, bytes, wanted: wanted.into_vec(), receipt });
+        return brokers.clear();
+    }
+    drop(deferred);
+    let Accepted { seq, steps, earlier } =
+        outgoing.accept(Arc::new(stored), bytes, &wanted, receipt, &flow.budget, now);
     drop(outgoing);
 
-    // A copy without a step cannot be sent now. A later tick sends it.
+    if !earlier.is_empty() {
+        Retransmitter { shared, tenant: message.tenant, now, batch }.send(flow.class, &earlier);
+        batch.begin();
+    }
+    if steps.contains(&None) {
+        give_up_cut_off(flow, routes, message, seq, &wanted);
+    }
+    // A copy without a step cannot be sent now. An acknowledgement or a tick sends it.
     let with_steps = brokers.drain(..).zip(steps);
     let targets = with_steps.filter_map(|(broker, step)| Some(TargetGroups { step: step?, ..broker.target })).collect();
     // Between brokers, the sequence number is that of the flow and not that of the session.
     relay_to(shared, routes, targets, &Message { seq, ..*message }, now, batch);
+}
+
+/// Gives up the copies of message `seq` for brokers that are cut off, if the flow keeps much already. No window limits such copies, so
+/// many waiting publishers would take the memory that messages for other brokers need.
+fn give_up_cut_off(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[Wanted]) {
+    if flow.budget.used() <= spare_bytes(message.tenant) {
+        return;
+    }
+    let table = message.tenant.table();
+    let cut_off = wanted.iter().map(|one| one.broker).filter(|broker| is_cut_off(chosen_with, table.routes(), *broker));
+    let orphans = flow.outgoing.lock().refuse(seq, cut_off, &flow.budget);
+    flow.orphans.lock().extend(orphans);
 }
 
 /// Removes the brokers for which nobody waits and which have no room for `bytes`, and counts their copies as lost.

@@ -5,15 +5,23 @@
 
 use std::sync::Arc;
 
-use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
+use glocal_core::access::identity::Role;
+use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, RELIABLE_KEPT_BYTES_MAX};
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
+use glocal_core::name::Class;
+use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
+use smallvec::SmallVec;
 
 use super::Publisher;
 use super::choose::{Sessions, TargetBroker};
 use crate::deliver::batch::Batch;
+use crate::deliver::reliable::takes_copies;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
+
+/// Age of a target's oldest copy from which `bulk` is deferred, in milliseconds. A faster target only paces its publishers.
+const SLOW_TARGET_MS: u64 = 250;
 
 /// Checks that the lanes of the sessions have room for the message.
 ///
@@ -34,7 +42,8 @@ pub(super) fn in_lanes(
     if batch.have_room(sessions.needing_room(), message, now) { Ok(()) } else { Err(Full) }
 }
 
-/// Checks that the windows towards the brokers have room for the message. The brokers were chosen with the routes `chosen_with`.
+/// Checks that the windows towards the brokers have room for the message, or reserves a place among the deferred messages. The brokers
+/// were chosen with the routes `chosen_with`.
 ///
 /// # Errors
 /// [`Full`]. Then the publisher is woken when there may be room.
@@ -50,30 +59,50 @@ pub(super) fn in_windows(
     }
     let flows = publisher.shared.reliable.flows(message.tenant.key());
     let flow = flows.of(message.destination.class());
-    let outgoing = flow.outgoing.lock();
+    let session = publisher.session;
+    let bytes = message.stored_bytes();
+    let mut deferred = flow.deferred.lock();
+    let mut outgoing = flow.outgoing.lock();
+
     // Observers never slow a publisher. Their copies are dropped if they have no room. So are those for lossy subscribers, unless
     // their broker acknowledges quickly: a burst must not lose messages on a fast edge.
     let is_quick = |broker: &TargetBroker<'_>| outgoing.lag(broker.target.broker, now).1 < PUBLISHER_WAIT_MS_MAX;
     let needs_room = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
     let needing_room = brokers.iter().filter(needs_room).map(|broker| broker.target.broker);
-    if outgoing.room(needing_room.clone(), message.stored_bytes(), &flow.budget) {
-        return Ok(());
-    }
-    // A publish that has begun keeps its targets, even one that is now cut off. That target's window empties only when its copies are
-    // given up, and the next waiting publish would then fill it again. So no publish waits for this window.
     let table = message.tenant.table();
-    let is_cut_off = |broker: BrokerIndex| takes_copies(chosen_with, broker) && !takes_copies(table.routes(), broker);
-    if outgoing.room(needing_room.filter(|broker| !is_cut_off(*broker)), message.stored_bytes(), &flow.budget) {
+    let needing_room: SmallVec<[_; 4]> =
+        needing_room.filter(|broker| !is_cut_off(chosen_with, table.routes(), *broker)).collect();
+
+    let all = brokers.iter().map(|broker| broker.target.broker);
+    let queue = deferred.ahead_of(session, all.clone());
+    let has_memory = outgoing.may_keep(bytes) && flow.budget.fits(bytes);
+    if has_memory && queue.is_none() && outgoing.take_turn(session.id(), needing_room.iter().copied(), bytes, now) {
         return Ok(());
     }
-    if publisher.session.wait() {
+
+    let is_slow = |broker| outgoing.lag(broker, now).1 >= SLOW_TARGET_MS;
+    let waits_long = needing_room.into_iter().any(is_slow) || queue.is_some_and(|queue| queue.targets().any(is_slow));
+    let is_client = publisher.entering.is_some() && session.principal().role() != Role::Internal;
+    let may_defer = has_memory && waits_long && is_client && flow.class == Class::Bulk;
+    if may_defer && deferred.reserve(session, all, bytes, spare_bytes(message.tenant)) {
+        return Ok(());
+    }
+    if session.wait() {
         // Registered under the lock of the windows, so that no wake-up is missed.
-        flow.waiters.lock().push(Arc::clone(publisher.session));
+        flow.waiters.lock().push(Arc::clone(session));
     }
     Err(Full)
 }
 
-/// Returns true if a new message of a reliable class is kept for a broker.
-fn takes_copies(routes: &Routes, broker: BrokerIndex) -> bool {
-    routes.hop(broker).is_some() || routes.is_missed(broker)
+/// Returns true if a broker was chosen for a message that has waited since, and is cut off by the `current` routes.
+///
+/// Such a broker's window empties only when its copies are given up, and the next waiting publish would then fill it again. So no
+/// publish waits for this window.
+pub(super) fn is_cut_off(chosen_with: &Routes, current: &Routes, broker: BrokerIndex) -> bool {
+    !takes_copies(current, broker) && takes_copies(chosen_with, broker)
+}
+
+/// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep up.
+pub(super) fn spare_bytes(tenant: &Tenant) -> usize {
+    (RELIABLE_KEPT_BYTES_MAX / 4).min(tenant.memory().messages_max() / 8)
 }

@@ -73,8 +73,9 @@ impl Retransmitter<'_> {
         for (target, group) in instead {
             let groups = Groups::from_iter([group]);
             let step = TargetGroups::plain(target).step;
-            let sending = Sending { seq: body.seq, target, groups, step, message: Arc::clone(&stored) };
-            self.send(class, &sending);
+            let sending =
+                Sending { seq: body.seq, target, groups, step, message: Arc::clone(&stored), is_retransmission: false };
+            self.send(class, &[sending]);
         }
         stored.lose_answers(self.tenant, class, lost, self.batch);
         true

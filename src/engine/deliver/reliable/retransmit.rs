@@ -1,7 +1,7 @@
 //! Retransmits the messages that other brokers have not acknowledged, and chooses other targets for them if necessary. It also handles the
 //! acknowledgements and refusals of those brokers.
 //!
-//! `tick` visits only tenants whose flows have work. It sends overdue messages again, also over a new path, and gives
+//! `tick` visits only tenants whose flows have work. It sends lost messages again, also over a new path, and gives
 //! up targets that stay out of reach. A target's presence, bridge or answers show when it has restarted. Its plain
 //! copies are then lost, and messages of queue groups go to another member.
 
@@ -9,9 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{
-    AckError, FirstHop, Groups, Orphan, Receipt, ReceivedAck, Sending, Wanted,
-};
+use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Wanted};
 use glocal_core::home::{self, HomeGroup};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TURN_WORK, WORK_DECISION, WORK_FOUND, WORK_PUBLISH, WORK_TABLE_NODE};
@@ -20,14 +18,13 @@ use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::table::choose_local;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_wire::control::{Ack, Control, Delivered, Memberless, NoResponders, clip};
+use glocal_wire::control::{Ack, Control, Delivered, LossReport, Memberless, NoResponders, clip};
 use smallvec::SmallVec;
 
-use super::{acknowledge_publishes, flush_if_large, refuse, way};
+use super::{acknowledge_publishes, flush_if_large, probe, refuse};
 use crate::deliver::batch::{Batch, Refused};
-use crate::deliver::forward::relay_to;
 use crate::deliver::unreached::Missed;
-use crate::message::{Message, TargetGroups, encoder};
+use crate::message::{Message, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, OwedAck, Requester, StoredMessage, TICK};
 
@@ -52,6 +49,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         for flow in flows.both() {
             retransmitter.adopt_some(flow);
             retransmitter.send_due(flow);
+            is_behind |= retransmitter.admit_deferred(flow);
             is_behind |= !flow.orphans.lock().is_empty();
             retransmitter.wake_kept(flow);
             if flow.budget.take_short() {
@@ -88,16 +86,16 @@ fn end_late_publishes(shared: &Shared, now: Time) {
 }
 
 /// Retransmission of one tenant's messages.
-pub(super) struct Retransmitter<'r> {
-    pub(super) shared: &'r Shared,
-    pub(super) tenant: &'r Arc<Tenant>,
-    now: Time,
-    pub(super) batch: &'r mut Batch,
+pub(crate) struct Retransmitter<'r> {
+    pub(crate) shared: &'r Shared,
+    pub(crate) tenant: &'r Arc<Tenant>,
+    pub(crate) now: Time,
+    pub(crate) batch: &'r mut Batch,
 }
 
 impl Retransmitter<'_> {
     /// Handles copies without a target for about one turn. A lost broker can leave hundreds of thousands.
-    fn adopt_some(&mut self, flow: &Flow) {
+    pub(super) fn adopt_some(&mut self, flow: &Flow) {
         let began = self.batch.work.units();
         while self.batch.work.units() - began < TURN_WORK {
             let mut orphans = flow.orphans.lock();
@@ -107,34 +105,6 @@ impl Retransmitter<'_> {
             // Only the acknowledgement may be lost. The target may have delivered the copy, or queued it for a stored session.
             orphan.message.requester.iter().for_each(Requester::keep_waiting);
             self.adopt(flow, broker, orphan);
-        }
-    }
-
-    fn send_due(&mut self, flow: &Flow) {
-        let Self { shared, tenant, now, .. } = *self;
-        let mut outgoing = flow.outgoing.lock();
-        if outgoing.is_idle() {
-            outgoing.sweep(now);
-            return;
-        }
-        // Time at which the next frame in the flow's lane was queued.
-        let lane_since = |way: FirstHop| {
-            let link = shared.link(way.edge)?;
-            link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), flow.class))
-        };
-        outgoing.hold(now, lane_since);
-        let routes = Arc::clone(tenant.table().routes());
-        let due = outgoing.due(now, &flow.budget, |broker| way(shared, &routes, tenant.key(), broker));
-        drop(outgoing);
-
-        for sending in &due.sendings {
-            self.send(flow.class, sending);
-        }
-        if !due.orphans.is_empty() {
-            flow.orphans.lock().extend(due.orphans);
-            self.adopt_some(flow);
-            // The copies have left their windows, so publishers may have room now.
-            flow.wake();
         }
     }
 
@@ -208,6 +178,14 @@ impl Retransmitter<'_> {
             Err(AckError::NoTarget | AckError::NeverSent) => counters.dropped(DropReason::BadTarget, 1),
         }
         acknowledge_publishes(finished);
+        self.send_due_for(&flow, from);
+    }
+
+    fn on_echo(&mut self, from: BrokerIndex, body: &LossReport) {
+        let (class, sent) = probe::parse(body.copies);
+        let Some(flow) = self.own_flow(class.code(), body.incarnation) else { return };
+        flow.outgoing.lock().echoed(from, sent, self.now);
+        self.send_due_for(&flow, from);
     }
 
     fn on_memberless(&mut self, from: BrokerIndex, body: &Memberless) {
@@ -259,7 +237,11 @@ impl Retransmitter<'_> {
             }
             match self.choose_other_member(flow.class, 0, &stored, group) {
                 Some(Replacement::Here) => {}
-                Some(Replacement::There(other)) => self.redirect(flow, other, group, &stored, bytes, receipt),
+                Some(Replacement::There(broker)) => {
+                    let groups = Groups::from_iter([group.clone()]);
+                    let wanted = Wanted { broker, groups, plain: false, counts: true, incarnation: 0, way: None };
+                    self.accept(flow, &stored, bytes, &mut [wanted], receipt);
+                }
                 None => {
                     lose();
                     lost_answers += 1;
@@ -291,42 +273,6 @@ impl Retransmitter<'_> {
         let session = Arc::clone(&waiting.session);
         drop(outgoing);
         encoder::answer(&session, &notice.into());
-    }
-
-    /// Stores a copy for the member of `group` at another broker, and sends it if the window has room.
-    fn redirect(
-        &mut self,
-        flow: &Flow,
-        target: BrokerIndex,
-        group: &QueueGroup,
-        stored: &Arc<StoredMessage>,
-        bytes: usize,
-        receipt: Receipt,
-    ) {
-        let Self { shared, tenant, now, .. } = *self;
-        let groups = Groups::from_iter([group.clone()]);
-        let wanted = Wanted {
-            broker: target,
-            groups: groups.clone(),
-            plain: false,
-            counts: true,
-            incarnation: shared.reliable.incarnation(target),
-            way: way(shared, tenant.table().routes(), tenant.key(), target),
-        };
-        let (seq, steps) =
-            flow.outgoing.lock().accept(Arc::clone(stored), bytes, &[wanted], receipt, &flow.budget, now);
-        if let [Some(step)] = *steps {
-            self.send(flow.class, &Sending { seq, target, groups, step, message: Arc::clone(stored) });
-        }
-    }
-
-    pub(super) fn send(&mut self, class: Class, sending: &Sending<Arc<StoredMessage>>) {
-        let Some(message) = sending.message.message(self.tenant, class, sending.seq) else { return };
-        self.batch.begin();
-        let groups = sending.groups.iter().collect();
-        let target = TargetGroups { groups, step: sending.step, ..TargetGroups::plain(sending.target) };
-        let routes = Arc::clone(self.tenant.table().routes());
-        relay_to(self.shared, &routes, SmallVec::from_iter([target]), &message, self.now, self.batch);
     }
 
     /// Chooses another member of a group. Prefers a local member and delivers to it at once. Otherwise returns the
@@ -426,6 +372,8 @@ pub(crate) fn on_routed(
     let mut retransmitter = Retransmitter { shared, tenant, now, batch };
     match control {
         Control::Delivered(body) => retransmitter.on_delivered(from, incarnation, &body),
+        Control::LossQuery(body) if probe::is_probe(body.copies) => probe::echo(shared, tenant, from, &body, now),
+        Control::LossReport(body) if probe::is_probe(body.copies) => retransmitter.on_echo(from, &body),
         Control::Overflowed(body) => {
             if let Some(flow) = retransmitter.own_flow(body.class, body.incarnation) {
                 flow.outgoing.lock().dropped(body.seq, now);

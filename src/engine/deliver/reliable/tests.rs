@@ -40,6 +40,7 @@ mod pulls;
 mod request;
 mod sealed;
 mod sites;
+mod slow_paths;
 mod speculative;
 
 /// Indexes of the brokers in the line. The global broker is in the middle.
@@ -47,9 +48,11 @@ const G: usize = 0;
 const A: usize = 1;
 const B: usize = 2;
 
-/// Indexes of two ways in [`Line::ways`].
+/// Indexes of the ways in [`Line::ways`].
+const G_TO_A: usize = 0;
 const A_TO_G: usize = 1;
 const G_TO_B: usize = 2;
+const B_TO_G: usize = 3;
 
 /// The task that calls [`tick`].
 #[derive(Default)]
@@ -314,23 +317,23 @@ fn a_full_window_stops_its_publisher_alone_and_refuses_in_the_end() {
     let mut number = 0;
     while !alice.effects.waits {
         number += 1;
-        line.publish(&mut alice, Class::Bulk, number, &big);
+        line.publish(&mut alice, Class::Ctrl, number, &big);
     }
     assert!(usize::try_from(number).unwrap() * big.len() <= RELIABLE_WINDOW_BYTES_FIRST + big.len());
     // Other classes, sessions and tenants continue.
     let mut other = line.client(A, "other");
-    line.publish(&mut other, Class::Ctrl, 1, &big);
+    line.publish(&mut other, Class::Bulk, 1, &big);
     assert!(!other.effects.waits);
     line.publish(&mut other, Class::Live, 2, &big);
     assert!(!other.effects.waits);
-    line.publish(&mut other, Class::Bulk, 3, &big);
+    line.publish(&mut other, Class::Ctrl, 3, &big);
     assert!(other.effects.waits, "the same window");
     // The publish waits for the maximum time. It is then denied with a retry delay, and so are the next ones, at once.
     let node = &mut line.nodes[A];
     let late = NOW.plus_millis(RELIABLE_WAIT_MS_MAX);
     alice.feed_at(node, b"", NOW.plus_millis(RELIABLE_WAIT_MS_MAX - 1)).unwrap();
     assert!(alice.effects.waits && alice.read().is_empty());
-    alice.feed_at(node, &publish(Some(Class::Bulk), Some(77), "x.y", "", &big), late).unwrap();
+    alice.feed_at(node, &publish(Some(Class::Ctrl), Some(77), "x.y", "", &big), late).unwrap();
     let got = alice.read();
     assert_eq!(denied(&got), [(1, number, "congested".into()), (1, 77, "congested".into())]);
     assert!(matches!(&got[0], Got::Control(Control::Denied(d)) if d.retry_after_ms.is_some()));

@@ -93,7 +93,7 @@ impl State {
         effects.batch.work.add_many(links.len(), WORK_EDGE_COPY);
         let working = links.iter().filter(|link| !link.is_silent());
         let mut oldest = working.filter_map(|link| link.inbox().with(|lanes| lanes.sched().lane_since(tenant, class)));
-        oldest.any(|queued| queued <= until)
+        oldest.any(|queued| queued <= until) || self.identity.shared.reliable.holds_back(tenant, class, until)
     }
 
     fn note_published(&mut self, will: &Will, published: &Published, now: Time, effects: &mut Effects) {

@@ -1,4 +1,4 @@
-//! Postpones the retransmission time-out of messages that still wait in a queue of this broker.
+//! Postpones the probes for messages that still wait in a queue of this broker.
 
 use super::{FirstHop, Outgoing};
 use crate::limits::RELIABLE_TICK_MS;
@@ -6,7 +6,7 @@ use crate::time::Time;
 
 impl<M, R> Outgoing<M, R> {
     /// Restarts the time-outs of targets whose first copy is still in a lane of this broker. No acknowledgement can
-    /// arrive for it, a second copy would only queue behind it, and the target is not silent. `since` returns the time
+    /// arrive for it, a probe would only queue behind it, and the target is not silent. `since` returns the time
     /// at which the first frame in the lane of a path was queued. Must be called before [`Self::due`].
     pub fn hold(&mut self, now: Time, since: impl Fn(FirstHop) -> Option<Time>) {
         for target in self.targets.values_mut() {
@@ -14,7 +14,7 @@ impl<M, R> Outgoing<M, R> {
             let Some(way) = target.way else { continue };
             // Lanes are first in, first out. A copy enters its lane a moment after it is sent.
             if since(way).is_some_and(|since| since <= sent.plus_millis(RELIABLE_TICK_MS)) {
-                target.progressed = now;
+                target.probing.postpone(now);
                 target.last_acknowledgement = now;
             }
         }

@@ -5,10 +5,8 @@ use smallvec::SmallVec;
 
 use super::{Budget, Orphan, Outgoing, UnackedCopy};
 use crate::delivery::reliable::window::Window;
-use crate::limits::RELIABLE_GIVE_UP_MS;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
-use crate::time::Time;
 
 impl<M: Clone, R> Outgoing<M, R> {
     /// Notes the incarnation of a broker. Returns the copies that its earlier one has not acknowledged. An older
@@ -43,7 +41,6 @@ impl<M: Clone, R> Outgoing<M, R> {
         target.sent = 0;
         target.bytes = 0;
         target.flight = 0;
-        target.missing = false;
         let copies = std::mem::take(&mut target.copies);
         copies.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
     }
@@ -79,11 +76,10 @@ impl<M: Clone, R> Outgoing<M, R> {
         let message = self.unacknowledged.get(&seq)?;
         let receipt = message.receipt;
         let bytes = message.bytes;
+        let message = message.message.clone();
         // The copy stays until it is acknowledged, so the orphan needs its own share of the receipt.
-        if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
-            waiting.copies = waiting.copies.saturating_add(1);
-        }
-        Some(Orphan { message: message.message.clone(), bytes, groups, plain: false, counts: true, receipt })
+        self.retain(receipt);
+        Some(Orphan { message, bytes, groups, plain: false, counts: true, receipt })
     }
 
     /// Removes and returns the copies of message `seq` for `brokers`, to which it can never be sent. Later copies no
@@ -100,7 +96,6 @@ impl<M: Clone, R> Outgoing<M, R> {
             let Ok(at) = target.copies.binary_search_by_key(&seq, |copy| copy.seq) else { continue };
             // Copies that were sent after it refer to it as their predecessor.
             target.rewind(at);
-            target.gap_since = None;
             let Some(copy) = target.copies.remove(at) else { continue };
             target.bytes -= copy.bytes;
             if let Some(orphan) = self.orphan(copy, budget) {
@@ -108,15 +103,5 @@ impl<M: Clone, R> Outgoing<M, R> {
             }
         }
         orphans
-    }
-
-    /// Removes and returns first copies for which later ones have waited at their target for [`RELIABLE_GIVE_UP_MS`]:
-    /// the path carries messages, but not this one.
-    pub(super) fn refuse_blocked(&mut self, now: Time, budget: &Budget) -> Vec<(BrokerIndex, Orphan<M>)> {
-        let is_blocked = |since: Time| now >= since.plus_millis(RELIABLE_GIVE_UP_MS);
-        let blocked = self.targets.iter().filter(|(_, target)| target.gap_since.is_some_and(is_blocked));
-        let first = blocked.filter_map(|(broker, target)| Some((*broker, target.copies.front()?.seq)));
-        let first: SmallVec<[_; 1]> = first.collect();
-        first.into_iter().flat_map(|(broker, seq)| self.refuse(seq, [broker], budget)).collect()
     }
 }

@@ -1,15 +1,20 @@
 //! The sender's state of reliable delivery for one target broker: the unacknowledged copies of messages in sequence, the congestion
-//! window and the retransmission time-outs.
+//! window and the repair of losses.
 
 use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
-use super::transfer::Transfer;
-use super::{FirstHop, Groups, Step, Wanted};
+use super::flight_limit::FlightLimit;
+use super::probing::Probing;
+use super::waiters::Waiters;
+use super::{FirstHop, Groups, Route, Step, Wanted};
 use crate::delivery::reliable::window::Window;
-use crate::limits::RELIABLE_GIVE_UP_MS;
+use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_GIVE_UP_MS, RELIABLE_SILENT_MS_MAX};
 use crate::time::Time;
+
+/// Time for which a copy may only have been overtaken, in milliseconds. Tasks number their messages before they queue them.
+const REORDER_MS: u64 = 100;
 
 /// Copy of a message that its target has not acknowledged.
 #[derive(Debug)]
@@ -22,7 +27,9 @@ pub(super) struct UnackedCopy {
     /// Time at which the message was accepted.
     pub(super) since: Time,
     pub(super) sent: Option<Time>,
-    is_retransmission: bool,
+    pub(super) is_retransmission: bool,
+    /// Value of [`Target::delivered`] when the copy was sent.
+    delivered_before: usize,
 }
 
 /// Copy that its target has acknowledged.
@@ -30,6 +37,18 @@ pub(super) struct DoneCopy {
     pub(super) seq: u64,
     /// True if the receipt waits for it.
     pub(super) counts: bool,
+}
+
+/// Result of [`Target::look`].
+pub(super) enum Outlook {
+    /// Copies can be sent.
+    Open,
+    /// There is no route now.
+    Unreachable,
+    /// The path carries other messages, but not the first one, which must be given up.
+    Blocked { seq: u64 },
+    /// All copies must be given up.
+    Gone,
 }
 
 /// Broker to which copies are sent.
@@ -44,23 +63,35 @@ pub(super) struct Target {
     pub(super) flight: usize,
     pub(super) newest_sent: u64,
     pub(super) window: Window,
-    transfer: Transfer,
+    flight_limit: FlightLimit,
+    /// Size of all acknowledged copies. It wraps around.
+    delivered: usize,
+    pub(super) waiters: Waiters,
     pub(super) way: Option<FirstHop>,
-    unreachable_since: Option<Time>,
+    /// Round-trip time of the idle route.
+    route_micros: u64,
+    pub(super) unreachable_since: Option<Time>,
     /// Time of the last acknowledgement, or of the first copy after an idle period.
     pub(super) last_acknowledgement: Time,
-    /// Time of the last acknowledgement of new messages. The time-out for the rest begins there (RFC 6298 section 5,
-    /// rule 5.3).
-    pub(super) progressed: Time,
+    pub(super) probing: Probing,
     /// Time before which no copy is sent, since a lane on the path was full.
-    pub(super) not_before: Time,
-    /// True if the first copy is missing at the target and must be sent again.
-    pub(super) missing: bool,
-    /// Time since which the target has had later copies, but not the first one.
-    pub(super) gap_since: Option<Time>,
+    not_before: Time,
+    /// Probe that has proved the loss of the first copy, or of its acknowledgement.
+    proof: Option<Time>,
+    /// True if the first copy must be sent again.
+    missing: bool,
+    /// True if the target has later copies, but not the first one.
+    has_gap: bool,
 }
 
 impl Target {
+    /// Returns true if the window takes a message of `bytes` after the `ahead` bytes of other publishers. An empty window takes any
+    /// one message.
+    pub(super) const fn fits(&self, bytes: usize, ahead: usize) -> bool {
+        let taken = self.bytes + ahead;
+        taken == 0 || taken + bytes <= self.window.bytes()
+    }
+
     /// Adds a copy. Returns its additional fields if it must be sent at once.
     pub(super) fn add(&mut self, seq: u64, bytes: usize, wanted: &Wanted, now: Time) -> Option<Step> {
         if self.copies.is_empty() {
@@ -68,6 +99,8 @@ impl Target {
             self.last_acknowledgement = now;
             self.way = wanted.way;
             self.unreachable_since = None;
+            self.has_gap = false;
+            self.forget_loss(now);
         }
         if self.incarnation == 0 {
             self.incarnation = wanted.incarnation;
@@ -82,6 +115,7 @@ impl Target {
             since: now,
             sent: None,
             is_retransmission: false,
+            delivered_before: 0,
         });
         self.bytes += bytes;
 
@@ -90,15 +124,15 @@ impl Target {
             return None;
         }
         // Copies before it are sent first.
-        if self.sent + 1 < self.copies.len() { None } else { self.next(false, now).map(|(_, step)| step) }
+        if self.missing || self.sent + 1 < self.copies.len() { None } else { self.next(now).map(|(_, step)| step) }
     }
 
     /// Removes the copies up to `through`, adds them to `done`, and adapts the window. Returns their size in bytes.
     pub(super) fn remove_through(&mut self, through: u64, now: Time, done: &mut SmallVec<[DoneCopy; 16]>) -> usize {
-        let was_window_used = self.bytes * 2 >= self.window.bytes();
-        let first_since = self.copies.front().map_or(now, |copy| copy.since);
+        let was_window_used = self.bytes.min(self.flight_limit.bytes()) * 2 >= self.window.bytes();
         let mut freed_bytes = 0;
-        let mut measured_since = None;
+        let mut largest_bytes = 0;
+        let mut sample = None;
         while self.copies.front().is_some_and(|copy| copy.seq <= through) {
             let Some(copy) = self.copies.pop_front() else { break };
             // After a rewind, an acknowledged copy may no longer count as in flight.
@@ -108,67 +142,121 @@ impl Target {
             }
             self.bytes -= copy.bytes;
             freed_bytes += copy.bytes;
-            // The acknowledgement of a retransmitted copy may belong to either transmission (Karn's algorithm).
-            if !copy.is_retransmission && copy.sent.is_some() {
-                measured_since = copy.sent;
-            }
+            largest_bytes = largest_bytes.max(copy.bytes);
+            sample = copy.sent.map(|sent| (now.micros_since(sent), copy.delivered_before, copy.is_retransmission));
             done.push(DoneCopy { seq: copy.seq, counts: copy.counts });
         }
+        let Some((micros, delivered_before, is_retransmission)) = sample else { return freed_bytes };
 
-        if let Some(sent) = measured_since {
-            self.window.measured(now.micros_since(sent));
+        // The acknowledgement of a retransmitted copy may belong to either transmission (Karn's algorithm).
+        if !is_retransmission {
+            self.window.measured(micros);
         }
-        if freed_bytes > 0 {
-            self.progressed = now;
-            self.transfer.acknowledged(freed_bytes, first_since, now);
+        self.delivered = self.delivered.wrapping_add(freed_bytes);
+        let delivered = self.delivered.wrapping_sub(delivered_before);
+        if self.flight_limit.measured(delivered, micros, self.route_micros) {
+            self.window.shrink(freed_bytes, self.flight_limit.bytes());
+        } else {
             self.window.acknowledged(freed_bytes, was_window_used);
         }
+        self.window.cover_two(largest_bytes);
+        self.end_repair(now);
         freed_bytes
     }
 
+    /// Ends the repair of a first copy that is now acknowledged. If the next one has also left before the probe, it is lost, too.
+    fn end_repair(&mut self, now: Time) {
+        let next_sent = self.first_in_flight().and_then(|copy| copy.sent);
+        if next_sent.zip(self.proof).is_some_and(|(sent, probe)| sent < probe) {
+            self.rewind(0);
+        }
+        self.forget_loss(now);
+    }
+
+    fn forget_loss(&mut self, now: Time) {
+        self.proof = None;
+        self.missing = false;
+        self.probing.restart(now);
+    }
+
     /// Notes if the target has later copies, but not the first one.
-    pub(super) fn note_gap(&mut self, has_gap: bool, has_progressed: bool, now: Time) {
-        // A copy that was sent a moment ago may only have been overtaken.
-        self.missing = has_gap && self.is_overdue(now);
-        if !has_gap {
-            self.gap_since = None;
-        } else if has_progressed || self.gap_since.is_none() {
-            // After progress, the gap is before another copy.
-            self.gap_since = Some(now);
+    pub(super) fn note_gap(&mut self, has_gap: bool, now: Time) {
+        self.has_gap = has_gap;
+        // Reports of the gap continue until a retransmission arrives, so they say nothing about it.
+        let original = self.first_in_flight().filter(|copy| !copy.is_retransmission);
+        if has_gap && let Some(sent) = original.and_then(|copy| copy.sent) {
+            self.probing.suspect(now.max(sent.plus_millis(REORDER_MS)));
         }
     }
 
-    /// Adopts the current path, and checks the time-out. Returns true if the target must be given up.
-    pub(super) fn look(&mut self, way: Option<FirstHop>, now: Time) -> bool {
-        let Some(way) = way else {
-            let since = *self.unreachable_since.get_or_insert(now);
-            return now >= since.plus_millis(RELIABLE_GIVE_UP_MS);
-        };
-        if self.unreachable_since.take().is_some() {
-            self.last_acknowledgement = now;
+    /// Handles the echo of the probe that was sent at the time `probe`.
+    pub(super) fn echoed(&mut self, probe: Time, now: Time) {
+        let Some(&UnackedCopy { seq, sent: Some(sent), .. }) = self.first_in_flight() else { return };
+        if !self.probing.has_followed(probe, sent) {
+            return;
         }
+        self.window.smooth(now.micros_since(probe));
+        if self.probing.echoed(probe, now) {
+            self.window.lost(seq, self.newest_sent);
+            self.proof = Some(probe);
+            self.missing = true;
+        }
+    }
+
+    /// Notes that a lane on the path had no capacity for message `seq`.
+    pub(super) fn overflowed(&mut self, seq: u64, now: Time) {
+        let Ok(at) = self.copies.binary_search_by_key(&seq, |copy| copy.seq) else { return };
+        let Some(copy) = self.copies.get(at).filter(|_| at < self.sent) else { return };
+        let pause_micros = self.window.round_trip_micros().unwrap_or(0).max(RELIABLE_FULL_LANE_MS * 1000);
+        let resumes_at = now.plus_micros(pause_micros.min(self.window.timeout_micros()));
+        if at == 0 {
+            self.probing.excuse();
+        }
+        if copy.is_retransmission {
+            // The report may be about an earlier transmission, so a probe decides.
+            return self.probing.hasten(resumes_at);
+        }
+        self.window.lost(seq, self.newest_sent);
+        self.rewind(at);
+        self.flight_limit.overflowed(self.flight);
+        self.not_before = resumes_at;
+    }
+
+    /// Adopts the current route, and checks if copies must be given up.
+    pub(super) fn look(&mut self, route: Option<Route>, now: Time) -> Outlook {
+        let has_lasted = |since: Time, millis| now >= since.plus_millis(millis);
+        if has_lasted(self.last_acknowledgement, RELIABLE_SILENT_MS_MAX) {
+            return Outlook::Gone;
+        }
+        let Some(Route { way, round_trip_ms }) = route else {
+            let since = *self.unreachable_since.get_or_insert(now);
+            return if has_lasted(since, RELIABLE_GIVE_UP_MS) { Outlook::Gone } else { Outlook::Unreachable };
+        };
+        self.route_micros = round_trip_ms.saturating_mul(1000);
+        let has_returned = self.unreachable_since.take().is_some();
         if self.way != Some(way) {
-            // Copies on the old path may be lost, so all are sent again without waiting for a time-out.
+            // Copies on the old path may be lost, so all are sent again without a probe.
             self.way = Some(way);
             self.window.rerouted();
             self.not_before = now;
             self.rewind(0);
-            return false;
+        } else if has_returned {
+            self.forget_loss(now);
+            self.probing.hasten(now);
         }
 
-        if let Some(first) = self.first_in_flight()
-            && let Some(sent) = first.sent
-            && now >= sent.max(self.progressed).plus_micros(self.timeout_micros(first))
-        {
-            self.window.lost(first.seq, self.newest_sent);
-            self.window.timed_out();
-            self.rewind(0);
+        match self.first_in_flight().filter(|_| self.missing && self.probing.is_fruitless(now)) {
+            Some(first) if self.has_gap => Outlook::Blocked { seq: first.seq },
+            // A target that acknowledges the retransmissions has the copy, and waits for a subscriber.
+            Some(_) if has_lasted(self.last_acknowledgement, RELIABLE_GIVE_UP_MS) => Outlook::Gone,
+            _ => Outlook::Open,
         }
-        now >= self.last_acknowledgement.plus_millis(RELIABLE_GIVE_UP_MS)
     }
 
-    fn timeout_micros(&self, first: &UnackedCopy) -> u64 {
-        self.window.timeout_micros() + self.transfer.allowance_micros(first.bytes)
+    /// Returns true if a probe must be sent now.
+    pub(super) fn take_probe(&mut self, now: Time) -> bool {
+        let Some(sent) = self.first_in_flight().and_then(|copy| copy.sent) else { return false };
+        self.probing.take_due(sent, self.window.timeout_micros(), now)
     }
 
     /// Returns the oldest copy, if it is in flight.
@@ -182,34 +270,46 @@ impl Target {
         self.flight = self.copies.iter().take(self.sent).map(|copy| copy.bytes).sum();
     }
 
-    /// Returns the next copy to send, if the window has room for it. With `retransmit`, that is the first copy.
-    pub(super) fn next(&mut self, retransmit: bool, now: Time) -> Option<(&UnackedCopy, Step)> {
+    /// Returns the next copy to send: a missing first one, or one that fits the limits for bytes in flight.
+    pub(super) fn next(&mut self, now: Time) -> Option<(&UnackedCopy, Step)> {
         if now < self.not_before {
             return None;
         }
-        let at = if retransmit { 0 } else { self.sent };
+        if std::mem::take(&mut self.missing) {
+            return self.transmit(0, now);
+        }
+        // One copy may always be in flight, even if it is larger than the window.
+        if let Some(first) = self.first_in_flight() {
+            let bytes = self.copies.get(self.sent)?.bytes;
+            if self.flight + bytes > self.window.bytes() || self.flight - first.bytes >= self.flight_limit.bytes() {
+                return None;
+            }
+        }
+        self.transmit(self.sent, now)
+    }
+
+    /// Returns the next copy up to message `seq` regardless of those limits, unless the target recovers from a loss.
+    pub(super) fn next_through(&mut self, seq: u64, now: Time) -> Option<(&UnackedCopy, Step)> {
+        let is_new = self.copies.get(self.sent).is_some_and(|copy| copy.seq <= seq && copy.sent.is_none());
+        if is_new && self.unreachable_since.is_none() { self.transmit(self.sent, now) } else { None }
+    }
+
+    fn transmit(&mut self, at: usize, now: Time) -> Option<(&UnackedCopy, Step)> {
+        if self.sent == 0 {
+            self.forget_loss(now);
+        }
         let before = at.checked_sub(1).and_then(|before| self.copies.get(before)).map(|copy| copy.seq);
         let copy = self.copies.get_mut(at)?;
         // If the distance does not fit its field, the copy waits until it is the first one.
         let back = u32::try_from(before.map_or(0, |before| copy.seq - before)).ok()?;
         if at == self.sent {
-            // One copy may always be in flight, even if it is larger than the window.
-            if self.flight > 0 && self.flight + copy.bytes > self.window.bytes() {
-                return None;
-            }
             self.sent += 1;
             self.flight += copy.bytes;
         }
         copy.is_retransmission = copy.sent.is_some();
         copy.sent = Some(now);
+        copy.delivered_before = self.delivered;
         self.newest_sent = self.newest_sent.max(copy.seq);
         Some((copy, Step { back, incarnation: self.incarnation }))
-    }
-
-    /// Returns true if the first copy has been in flight for longer than a round trip.
-    fn is_overdue(&self, now: Time) -> bool {
-        let Some(sent) = self.first_in_flight().and_then(|copy| copy.sent) else { return false };
-        let round_trip = self.window.round_trip_micros().unwrap_or(0);
-        now >= sent.plus_micros(round_trip + round_trip / 2 + 1)
     }
 }

@@ -21,7 +21,7 @@ fn acknowledgements_that_cannot_be_change_nothing() {
     send(&mut outgoing, &[wanted(0, 0)], &budget, now);
     send(&mut outgoing, &[wanted(1, 0)], &budget, now);
     outgoing.restarted(BrokerIndex(0), 3, &budget);
-    outgoing.due(now, &budget, |_| way(0));
+    outgoing.due(now, &budget, |_| route(0));
     assert_eq!(said(&mut outgoing, 2, 1, 1), Err(AckError::NoTarget), "a broker that is no target");
     assert_eq!(said(&mut outgoing, 0, 2, 1), Err(AckError::Stale));
     for never in [2, 3, u64::MAX] {

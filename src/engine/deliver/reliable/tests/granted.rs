@@ -102,6 +102,8 @@ fn bytes_before_own(class: Class, is_granted: bool) -> usize {
         let moved = [A_TO_G, G_TO_B].map(|way| line.carry_bytes(way, 1));
         assert_ne!(moved, [0; 2], "it never arrives");
         carried += moved[1];
+        line.carry_one(B_TO_G);
+        line.carry_one(G_TO_A);
     }
     carried
 }

@@ -377,6 +377,7 @@ fn a_replay_is_not_delivered_before_or_after_a_restart() {
 fn a_retransmission_that_the_relay_holds_back_stays_a_repeat() {
     let (mut line, _keys, mut alice, mut far) = Line::sealed();
     let first = line.caught(&mut alice, Class::Ctrl);
+    line.routed((G, 7), Overflowed { class: Class::Ctrl.code(), incarnation: 7, seq: 1 }.into());
     line.now = line.now.plus_millis(RELIABLE_BACKOFF_MS_MAX);
     let mut batch = Batch::default();
     tick(&line.nodes[A].shared, line.now, &mut batch);

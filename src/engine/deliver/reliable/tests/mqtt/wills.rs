@@ -163,11 +163,10 @@ fn a_store_gets_a_will_that_a_full_subscriber_has_kept_from_being_published() {
     line.say(B, &mut far, subscribe(1, "s.>"));
     let mut press = line.device(A, Hello { will_flags: 0x08, ..PRESS }, &[]);
     let mut flood = line.publisher("flood");
-    let large = publish(Some(Class::Ctrl), None, "s.flood", "", &[0; 1000]);
-    (0..RELIABLE_WINDOW_BYTES_FIRST / 500).for_each(|_| _ = flood.send(&mut line.nodes[A], &large));
-    (0..100).for_each(|_| {
-        _ = line.client(A, "flood").send(&mut line.nodes[A], &publish(Some(Class::Ctrl), None, "s.flood", "", b""));
-    });
+    // These messages are smaller than the will, so they leave no gap for it in the window.
+    while !flood.effects.waits {
+        flood.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), None, "s.f", "", b""));
+    }
     press.part(&mut line.nodes[A], DisconnectKind::Lost);
     assert_eq!(line.wills(), []);
     line.stall(RELIABLE_WAIT_MS_MAX, &mut [&mut press]);

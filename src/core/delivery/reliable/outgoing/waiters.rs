@@ -1,0 +1,61 @@
+//! The queue of publishers that wait for the window of one target. It serves them in the order of their arrival.
+//!
+//! A publisher may use only the capacity that those ahead of it do not need. So all proceed at once when much capacity is freed.
+//! A waiting publisher asks again at each tick. One that stops asking loses its place.
+
+use std::collections::BTreeMap;
+
+use crate::time::Time;
+
+/// Time for which a publisher keeps its place without asking, in milliseconds: many ticks, also on a busy machine.
+const PLACE_MS: u64 = 250;
+/// Number of publishers for which capacity is reserved. It limits the work of each request.
+const RESERVED_MAX: usize = 32;
+
+#[derive(Debug)]
+struct Waiter {
+    publisher: u64,
+    bytes: usize,
+    asked_at: Time,
+}
+
+impl Waiter {
+    fn has_expired(&self, now: Time) -> bool {
+        now >= self.asked_at.plus_millis(PLACE_MS)
+    }
+}
+
+/// Waiting publishers, each with the size of its next message.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    by_ticket: BTreeMap<u64, Waiter>,
+    /// Tickets by publisher.
+    tickets: BTreeMap<u64, u64>,
+}
+
+impl Waiters {
+    /// Returns the bytes that are reserved for the publishers ahead of `publisher`.
+    pub(super) fn bytes_ahead(&mut self, publisher: u64, now: Time) -> usize {
+        while let Some(first) = self.by_ticket.values().next()
+            && first.publisher != publisher
+            && first.has_expired(now)
+        {
+            self.leave(first.publisher);
+        }
+        let ahead = self.by_ticket.values().take(RESERVED_MAX).take_while(|waiter| waiter.publisher != publisher);
+        ahead.filter(|waiter| !waiter.has_expired(now)).map(|waiter| waiter.bytes).sum()
+    }
+
+    /// Appends a publisher, or renews its place.
+    pub(super) fn wait(&mut self, publisher: u64, bytes: usize, now: Time) {
+        let next = self.by_ticket.last_key_value().map_or(0, |(ticket, _)| ticket + 1);
+        let ticket = *self.tickets.entry(publisher).or_insert(next);
+        self.by_ticket.insert(ticket, Waiter { publisher, bytes, asked_at: now });
+    }
+
+    pub(super) fn leave(&mut self, publisher: u64) {
+        if let Some(ticket) = self.tickets.remove(&publisher) {
+            self.by_ticket.remove(&ticket);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Sends and echoes the probes with which an origin tells a lost message from a late one.
+//!
+//! A probe is a `LossQuery` about `tele` in a lane of `ctrl` or `bulk`, because brokers of every release relay and echo that. Its field
+//! `copies` has [`PROBE_BIT`], [`BULK_BIT`] for that class, and the time of its sending. Probes are not sealed, so an echo never
+//! acknowledges a message.
+
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use glocal_wire::control::{Control, LossQuery, LossReport};
+
+use crate::deliver::routed;
+use crate::shared::Shared;
+
+/// No real count of copies reaches this bit.
+const PROBE_BIT: u64 = 1 << 63;
+const BULK_BIT: u64 = 1 << 62;
+
+/// Returns true if the field `copies` of a query or report belongs to a probe.
+pub(super) const fn is_probe(copies: u64) -> bool {
+    copies & PROBE_BIT != 0
+}
+
+/// Returns the class of a probe's flow, and the time at which its origin has sent it.
+pub(super) const fn parse(copies: u64) -> (Class, Time) {
+    let class = if copies & BULK_BIT == 0 { Class::Ctrl } else { Class::Bulk };
+    (class, Time(copies & !(PROBE_BIT | BULK_BIT)))
+}
+
+/// Queues a probe behind the tenant's messages of `class`. The origin repeats a probe that is lost.
+pub(super) fn send(shared: &Shared, tenant: &Tenant, class: Class, target: BrokerIndex, now: Time) {
+    let class_bit = if class == Class::Bulk { BULK_BIT } else { 0 };
+    let copies = PROBE_BIT | class_bit | now.0;
+    let query = LossQuery { class: Class::Tele.code(), incarnation: shared.incarnation(), copies };
+    routed::send_behind(shared, tenant, class, target, || Control::from(query), now);
+}
+
+/// Echoes a probe, unless the origin's next message is here already. Its acknowledgement will follow, and an echo would only cause a
+/// retransmission.
+pub(super) fn echo(shared: &Shared, tenant: &Tenant, origin: BrokerIndex, query: &LossQuery, now: Time) {
+    let LossQuery { class, incarnation, copies } = *query;
+    let (probed_class, _) = parse(copies);
+    let flows = shared.reliable.known(tenant.key());
+    let is_here = flows.is_some_and(|flows| flows.of(probed_class).incoming.lock().probed(origin, incarnation, now));
+    if !is_here {
+        routed::send(shared, tenant, origin, &LossReport { class, incarnation, copies, received: 0 }.into(), now);
+    }
+}

@@ -1,0 +1,166 @@
+//! Sends the copies that could not leave with their publish: those that have waited for a window or for the path, and retransmissions.
+
+use std::sync::Arc;
+
+use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::reliable::outgoing::{Due, FirstHop, Receipt, Route, Sending, Wanted};
+use glocal_core::limits::{TURN_WORK, WORK_KEPT};
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+
+use super::retransmit::Retransmitter;
+use super::{acknowledge_publishes, flush_if_large, probe, takes_copies, way};
+use crate::deliver::forward::relay_to;
+use crate::message::TargetGroups;
+use crate::shared::flows::{DeferredMessage, Flow, StoredMessage};
+
+impl Retransmitter<'_> {
+    /// Sends all copies and probes of a flow that are due.
+    pub(super) fn send_due(&mut self, flow: &Flow) {
+        let Self { shared, tenant, now, .. } = *self;
+        let mut outgoing = flow.outgoing.lock();
+        if outgoing.is_idle() {
+            outgoing.sweep(now);
+            return;
+        }
+        // Time at which the next frame in the flow's lane was queued.
+        let lane_since = |way: FirstHop| {
+            let link = shared.link(way.edge)?;
+            link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), flow.class))
+        };
+        outgoing.hold(now, lane_since);
+        let due = outgoing.due(now, &flow.budget, |broker| self.route(broker));
+        drop(outgoing);
+        self.carry_out(flow, due);
+    }
+
+    /// Sends what a response of `target` has made due.
+    pub(super) fn send_due_for(&mut self, flow: &Flow, target: BrokerIndex) {
+        // Publishers must first learn of earlier copies that were given up. The next tick does both in order.
+        if !flow.orphans.lock().is_empty() {
+            return;
+        }
+        let due = flow.outgoing.lock().due_for(target, self.now, &flow.budget, || self.route(target));
+        self.carry_out(flow, due);
+    }
+
+    fn route(&self, broker: BrokerIndex) -> Option<Route> {
+        let table = self.tenant.table();
+        let way = way(self.shared, table.routes(), self.tenant.key(), broker)?;
+        Some(Route { way, round_trip_ms: table.routes().hop(broker)?.round_trip_ms() })
+    }
+
+    fn carry_out(&mut self, flow: &Flow, due: Due<Arc<StoredMessage>>) {
+        let Self { shared, tenant, now, .. } = *self;
+        self.send(flow.class, &due.sendings);
+        for target in due.probes {
+            // The probe must follow the copies in the batch.
+            self.batch.push(shared, now);
+            probe::send(shared, tenant, flow.class, target, now);
+        }
+        if !due.orphans.is_empty() {
+            flow.orphans.lock().extend(due.orphans);
+            self.adopt_some(flow);
+            // The copies have left their windows, so publishers may have room now.
+            flow.wake();
+        }
+    }
+
+    /// Moves deferred messages into the windows, one from each queue in a round. Returns true if the turn has ended before that was done.
+    pub(super) fn admit_deferred(&mut self, flow: &Flow) -> bool {
+        let began = self.batch.work.units();
+        while self.admit_round(flow) {
+            flush_if_large(self.batch, self.shared, self.now);
+            flow.wake();
+            if self.batch.work.units() - began >= TURN_WORK {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns true if a message has left its queue.
+    fn admit_round(&mut self, flow: &Flow) -> bool {
+        let routes = Arc::clone(self.tenant.table().routes());
+        let mut has_admitted = false;
+        // The lock is held until the messages have their numbers, so that no session overtakes its own queue.
+        let mut deferred = flow.deferred.lock();
+        for queue in deferred.open_queues() {
+            let publisher = queue.publisher();
+            let has_turn = |message: &DeferredMessage| {
+                // The window of a broker that is cut off would open only when its copies are given up.
+                let awaited = message.wanted.iter().filter(|one| one.counts && takes_copies(&routes, one.broker));
+                let mut outgoing = flow.outgoing.lock();
+                outgoing.may_keep(message.bytes)
+                    && outgoing.take_turn(publisher, awaited.map(|one| one.broker), message.bytes, self.now)
+            };
+            if let Some(message) = queue.pop_if(has_turn) {
+                self.admit(flow, message);
+                has_admitted = true;
+            }
+        }
+        has_admitted
+    }
+
+    fn admit(&mut self, flow: &Flow, message: DeferredMessage) {
+        let DeferredMessage { stored, bytes, mut wanted, receipt } = message;
+        self.batch.work.add(WORK_KEPT);
+        flow.budget.give(bytes);
+        let is_congested =
+            |one: &mut Wanted| !one.counts && !flow.outgoing.lock().room([one.broker], bytes, &flow.budget);
+        let congested = wanted.extract_if(.., is_congested).count();
+        self.tenant.counters().class(flow.class).dropped(DropReason::Congested, congested as u64);
+
+        let stored = Arc::new(StoredMessage { incarnation: self.shared.incarnation(), ..stored });
+        self.accept(flow, &stored, bytes, &mut wanted, receipt);
+        let finished = flow.outgoing.lock().release(receipt);
+        acknowledge_publishes(finished);
+    }
+
+    /// Numbers a stored message, and sends the copies that may leave now. It fills in the path and the incarnation of each target.
+    pub(super) fn accept(
+        &mut self,
+        flow: &Flow,
+        stored: &Arc<StoredMessage>,
+        bytes: usize,
+        wanted: &mut [Wanted],
+        receipt: Receipt,
+    ) {
+        for one in wanted.iter_mut() {
+            one.incarnation = self.shared.reliable.incarnation(one.broker);
+            one.way = self.route(one.broker).map(|route| route.way);
+        }
+        let accepted = flow.outgoing.lock().accept(Arc::clone(stored), bytes, wanted, receipt, &flow.budget, self.now);
+        let mut sendings = accepted.earlier;
+        for (one, step) in wanted.iter().zip(accepted.steps) {
+            sendings.extend(step.map(|step| Sending {
+                seq: accepted.seq,
+                target: one.broker,
+                groups: one.groups.clone(),
+                step,
+                message: Arc::clone(stored),
+                is_retransmission: false,
+            }));
+        }
+        self.send(flow.class, &sendings);
+    }
+
+    /// Collects copies for their first hops. Successive copies of one message share a frame.
+    pub(crate) fn send(&mut self, class: Class, sendings: &[Sending<Arc<StoredMessage>>]) {
+        for copies in sendings.chunk_by(|one, next| one.seq == next.seq) {
+            let Some(first) = copies.first() else { continue };
+            let Some(message) = first.message.message(self.tenant, class, first.seq) else { continue };
+            if copies.iter().any(|copy| copy.is_retransmission) {
+                message.counters().retransmitted_bytes.add(message.payload.len() as u64);
+            }
+            let targets = copies.iter().map(|copy| TargetGroups {
+                groups: copy.groups.iter().collect(),
+                step: copy.step,
+                ..TargetGroups::plain(copy.target)
+            });
+            let routes = Arc::clone(self.tenant.table().routes());
+            self.batch.begin();
+            relay_to(self.shared, &routes, targets.collect(), &message, self.now, self.batch);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! A slow edge behind the relay: late messages are not sent again, and other traffic passes them.
+
+use super::*;
+use crate::shared::flows::deferred::CLIENT_BYTES_MAX;
+
+const PAYLOAD_BYTES: usize = 16 * 1024;
+
+impl Line {
+    /// Advances the clock, and transfers the data of all ways except the one from the relay to region-b.
+    fn pass_stalled(&mut self, millis: u64) {
+        let stalled = self.ways.remove(G_TO_B);
+        self.pass(millis);
+        self.ways.insert(G_TO_B, stalled);
+    }
+
+    fn retransmitted_bytes(&self, class: Class) -> u64 {
+        self.nodes[A].tenant("tenantA").counters().class(class).retransmitted_bytes.value()
+    }
+
+    /// Publishes a large message that begins with its number, at the current time.
+    fn publish_numbered(&mut self, client: &mut Client, class: Class, number: u64) {
+        let payload = format!("{number:<PAYLOAD_BYTES$}");
+        let frame = publish(Some(class), Some(number), "x.y", "", payload.as_bytes());
+        client.feed_at(&mut self.nodes[A], &frame, self.now).unwrap();
+    }
+
+    /// Publishes `count` messages in `bulk`, or until the session waits. Returns their number.
+    fn publish_stalled(&mut self, client: &mut Client, count: u64) -> u64 {
+        self.publish_numbered(client, Class::Bulk, 1);
+        self.pass_stalled(RELIABLE_TIMEOUT_MS_FIRST);
+        let mut number = 1;
+        while number < count && !client.effects.waits {
+            number += 1;
+            self.publish_numbered(client, Class::Bulk, number);
+        }
+        number
+    }
+
+    /// Returns the numbers of the messages that arrive until the brokers are idle.
+    fn drain_numbers(&mut self, far: &mut Client) -> Vec<u64> {
+        (0..100).for_each(|_| self.pass(RELIABLE_TICK_MS));
+        assert!(self.is_idle());
+        messages(&far.read()).iter().map(|message| message["x.y=".len()..].trim().parse().unwrap()).collect()
+    }
+}
+
+#[test]
+fn messages_that_wait_at_a_relay_for_minutes_are_sent_once() {
+    for class in [Class::Ctrl, Class::Bulk] {
+        let (mut line, mut alice, mut far) = Line::subscribed();
+        (1..=3).for_each(|number| line.publish_numbered(&mut alice, class, number));
+        (0..180).for_each(|_| line.pass_stalled(1_000));
+        assert_eq!(line.drain_numbers(&mut far), [1, 2, 3]);
+        assert_eq!(acks(&alice.read()), [(1, 1), (2, 1), (3, 1)]);
+        assert_eq!(line.retransmitted_bytes(class), 0);
+    }
+}
+
+#[test]
+fn a_message_that_waits_for_its_subscriber_is_sent_once() {
+    let (mut line, mut alice, _far) = Line::subscribed();
+    while line.is_idle() {
+        line.publish(&mut alice, Class::Bulk, 1, &[b'm'; 60_000]);
+        line.carry();
+    }
+    (0..4).for_each(|_| line.pass(1_000));
+    assert_eq!(line.retransmitted_bytes(Class::Bulk), 0);
+}
+
+#[test]
+fn an_acknowledgement_overtakes_the_messages_on_its_way_back() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let mut near = line.client(A, "near");
+    line.say(A, &mut near, subscribe(1, "back"));
+    let back = publish(Some(Class::Ctrl), None, "back", "", &[b'm'; 30_000]);
+    far.send(&mut line.nodes[B], &back);
+    line.carry();
+    (0..3).for_each(|_| drop(far.send(&mut line.nodes[B], &back)));
+
+    line.publish(&mut alice, Class::Bulk, 1, b"m");
+    assert!(line.carry_one(A_TO_G) && line.carry_one(G_TO_B));
+    line.carry_bytes(B_TO_G, 1);
+    line.ways.remove(B_TO_G);
+    line.carry();
+    assert_eq!((acks(&alice.read()), near.read().len()), (vec![(1, 1)], 1));
+}
+
+#[test]
+fn deferred_bulk_stays_in_order_and_lets_ctrl_and_other_publishers_pass() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let mut bob = line.publisher("bob");
+    assert_eq!(line.publish_stalled(&mut alice, 100), 100);
+    line.publish_numbered(&mut alice, Class::Ctrl, 101);
+    line.publish_numbered(&mut bob, Class::Bulk, 102);
+    assert!(!alice.effects.waits && acks(&alice.read()).is_empty());
+
+    let numbers = line.drain_numbers(&mut far);
+    assert!(numbers[..5].contains(&101) && numbers[..20].contains(&102), "{numbers:?}");
+    assert!(numbers.into_iter().filter(|number| *number <= 100).eq(1..=100));
+    let acks = acks(&alice.read());
+    assert!(acks.len() == 101 && acks.iter().all(|(_, targets)| *targets == 1), "{acks:?}");
+}
+
+#[test]
+fn a_client_defers_a_limited_amount_over_all_its_sessions_and_is_then_refused() {
+    let (mut line, mut alice, _far) = Line::subscribed();
+    let mut again = line.publisher("alice");
+    let count = line.publish_stalled(&mut alice, 1_000);
+    let kept = line.nodes[A].shared.reliable.kept_bytes();
+    assert!(kept.abs_diff(RELIABLE_WINDOW_BYTES_FIRST + CLIENT_BYTES_MAX) <= PAYLOAD_BYTES, "{kept}");
+    line.publish_numbered(&mut again, Class::Bulk, 1);
+    assert!(again.effects.waits);
+    alice.feed_at(&mut line.nodes[A], b"", line.now.plus_millis(RELIABLE_WAIT_MS_MAX)).unwrap();
+    assert_eq!(denied(&alice.read()), [(1, count, "congested".into())]);
+}
+
+#[test]
+fn a_client_that_reconnects_stays_behind_its_deferred_messages() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let mut again = line.publisher("alice");
+    line.publish_stalled(&mut alice, 50);
+    alice.session.handle().unwrap().inbox().close();
+    line.publish_numbered(&mut again, Class::Bulk, 51);
+    assert!(line.drain_numbers(&mut far).into_iter().eq(1..=51));
+}
+
+#[test]
+fn deferred_messages_for_a_lost_broker_are_given_up_with_its_window() {
+    let (mut line, mut alice, _far) = Line::subscribed();
+    line.publish_stalled(&mut alice, 100);
+    line.cut_region_a();
+    line.follow_for(glocal_core::limits::MISSED_MS_MAX);
+    line.pass(0);
+    line.pass(RELIABLE_GIVE_UP_MS);
+    assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 100);
+    assert!(acks(&alice.read()).into_iter().eq((1..=100).map(|number| (number, 0))));
+    assert!(line.is_idle());
+}
