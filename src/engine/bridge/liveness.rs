@@ -16,6 +16,10 @@ use glocal_core::limits::{
 use glocal_core::mesh::edge::Pace;
 use glocal_core::time::Time;
 
+/// Time for a probe if packets were lost since it was written, in round trips. A full buffer can drop the same data many
+/// times in a row, and the peer cannot read past the gap.
+const LOSSY_PROBE_ROUND_TRIPS: u64 = 4 * DEAD_ROUND_TRIPS;
+
 /// State of a peer, by the time since its last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pulse {
@@ -133,6 +137,7 @@ pub struct PathProbes {
     base: Totals,
     /// Least time that a probe may be unanswered.
     timeout_micros: u64,
+    lost_packets: u64,
     pace: Pace,
 }
 
@@ -161,6 +166,8 @@ struct Asked {
     left_at: u64,
     /// Time at which the probe had left.
     left: Option<Time>,
+    /// Total of lost packets before the probe was written.
+    lost_before: u64,
 }
 
 impl PathProbes {
@@ -175,6 +182,7 @@ impl PathProbes {
             written: 0,
             base: Totals { written: 0, transmitted },
             timeout_micros,
+            lost_packets: 0,
             pace: Pace::Fast,
         }
     }
@@ -201,6 +209,11 @@ impl PathProbes {
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             asked.left = asked.left.map(|left| left.plus_micros(pause_micros));
         }
+    }
+
+    /// Notes the total number of packets that the connection has lost.
+    pub const fn note_lost(&mut self, packets: u64) {
+        self.lost_packets = packets;
     }
 
     /// Counts bytes written to the control stream. They leave before all probes that still wait.
@@ -232,7 +245,8 @@ impl PathProbes {
         for (place, stream) in self.streams.iter_mut().enumerate() {
             if stream.used && stream.asked.is_none() && now >= stream.due {
                 self.newest += 1;
-                stream.asked = Some(Asked { id: self.newest, before, left_at, left: None });
+                stream.asked =
+                    Some(Asked { id: self.newest, before, left_at, left: None, lost_before: self.lost_packets });
                 asked.push((place, self.newest));
             }
         }
@@ -256,12 +270,14 @@ impl PathProbes {
 
     /// Returns true if the answer to a probe is overdue.
     pub fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
-        // Each lost packet before the probe, and each loss of its repetition, costs another round trip.
-        let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(DEAD_ROUND_TRIPS));
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
             }
+            // Each lost packet before the probe, and each loss of its repetition, costs another round trip.
+            let round_trips =
+                if self.lost_packets > asked.lost_before { LOSSY_PROBE_ROUND_TRIPS } else { DEAD_ROUND_TRIPS };
+            let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(round_trips));
             if asked.left.is_some_and(|left| now >= left.plus_micros(timeout)) {
                 return true;
             }
@@ -414,6 +430,16 @@ mod tests {
         path.wrote(0, 100);
         path.ask(200, Time(0));
         assert_eq!([0, 4_999, 5_000].map(|ms| path.is_stuck(200, 0, Time::from_millis(ms))), [false, false, true]);
+    }
+
+    #[test]
+    fn lost_packets_extend_the_deadline() {
+        let mut path = PathProbes::new(0, 1);
+        path.wrote(0, 100);
+        path.ask(200, Time(0));
+        path.note_lost(1);
+        let is_stuck = |ms| path.is_stuck(200, 1_000_000, Time::from_millis(ms));
+        assert_eq!([0, 39_999, 40_000].map(is_stuck), [false, false, true]);
     }
 
     #[test]

@@ -120,7 +120,9 @@ impl Path {
             if let Some(probes) = &self.probes {
                 let is_queued =
                     self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);
-                probes.lock().excuse(if is_queued { liveness.passed_micros(now) } else { liveness.pause_micros(now) });
+                let mut probes = probes.lock();
+                probes.note_lost(stats.path.lost_packets);
+                probes.excuse(if is_queued { liveness.passed_micros(now) } else { liveness.pause_micros(now) });
             }
             liveness.note_sent(awaiting_acks(&stats.frame_tx));
             let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);

@@ -4,11 +4,8 @@
 //! its sites only after seconds. So an edge that is calm or metered waits long at first, and doubles each later wait.
 
 use crate::backoff::Backoff;
-use crate::limits::{LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};
+use crate::limits::{DEAD_ROUND_TRIPS, LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};
 use crate::mesh::edge::Pace;
-
-/// Minimum wait in round trips. On a saturated link, one round trip can exceed the shortest wait.
-const ROUND_TRIPS: u64 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
@@ -30,7 +27,8 @@ impl Patience {
     /// Counts a tick without an agreement. Returns true if the wait is over.
     pub(super) fn tick(&mut self, rtt_micros: u64) -> bool {
         self.waited_ticks = self.waited_ticks.saturating_add(1);
-        let path_ticks = (rtt_micros.saturating_mul(ROUND_TRIPS) / 1_000_000).min(LINK_PATIENCE_TICKS_MAX.into());
+        // On a saturated link, a round trip takes seconds, and each lost packet costs another one.
+        let path_ticks = (rtt_micros.saturating_mul(DEAD_ROUND_TRIPS) / 1_000_000).min(LINK_PATIENCE_TICKS_MAX.into());
         self.waited_ticks >= self.limit_ticks && u64::from(self.waited_ticks) >= path_ticks
     }
 

@@ -52,6 +52,9 @@ const REMEMBERED_ROUND_TRIPS: u64 = 5;
 const FULL_ROUNDS: u8 = 3;
 /// Number of rounds for which the window shrinks before a long queue must have become shorter.
 const BACKOFF_ROUNDS: u8 = 3;
+/// Longest time that the smallest window should occupy a link, in microseconds. On a slower link, it shrinks by up to a
+/// half. At 64 kbit/s, it would otherwise keep a buffer of one second overflowing.
+const LEAST_WINDOW_MICROS_MAX: u64 = 500_000;
 
 /// Acknowledgements that were processed together.
 #[derive(Clone, Copy, Debug)]
@@ -335,8 +338,12 @@ impl SendWindow {
         round.mean_rtt_micros().saturating_sub(self.least_rtt_micros())
     }
 
-    const fn least_bytes(&self) -> u64 {
-        self.packet_bytes.saturating_mul(SEND_WINDOW_PACKETS_MIN)
+    fn least_bytes(&self) -> u64 {
+        let usual = self.packet_bytes.saturating_mul(SEND_WINDOW_PACKETS_MIN);
+        if !self.was_congested {
+            return usual;
+        }
+        in_micros(self.rate(), LEAST_WINDOW_MICROS_MAX).clamp(usual / 2, usual)
     }
 
     /// Returns true if a delay that varies has made the window small. The sender's own queue would be steady.

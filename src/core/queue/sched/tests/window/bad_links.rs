@@ -114,3 +114,13 @@ fn a_very_slow_link_gets_only_the_least_window() {
     let seen = link.run(60);
     assert!(seen.percents[0] >= 95 && seen.wait_micros <= 2_500_000, "{seen:?}");
 }
+
+#[test]
+fn the_least_window_does_not_overrun_a_very_slow_link() {
+    let mut link = settled(40, |link| {
+        link.rate = 8_000;
+        link.buffer_micros = 1_000_000;
+    });
+    let seen = link.run(120);
+    assert!(seen.percents[0] >= 95 && seen.dropped_percent <= 4, "{seen:?}");
+}
