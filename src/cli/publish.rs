@@ -48,6 +48,9 @@ const LOOK_EVERY: u64 = 256;
 /// Number of different warnings that are not repeated.
 const WARNINGS_KEPT: usize = 8;
 
+/// Size from which each message moves the progress bar, in bytes.
+const SHOWN_BYTES_MIN: usize = 1024;
+
 /// Arguments of `glocal pub`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -143,6 +146,7 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
         if let Some(sealing) = &sealing {
             publish.payload = sealing.seal_for(client, &subject, &publish.payload).await?.envelope();
         }
+        client.pace(&publish).await;
         match client.publish_reporting(&publish).await {
             Ok((published, unreached)) => {
                 if let Published::Acknowledged { targets } = published {
@@ -163,6 +167,9 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
             }
         }
         sent += 1;
+        if publish.payload.len() >= SHOWN_BYTES_MIN {
+            progress.set_position(sent);
+        }
         if sent.is_multiple_of(LOOK_EVERY) || !events.receiver.is_empty() || args.rate.is_some_and(|rate| rate < 1000.0)
         {
             events.refusal()?;
@@ -170,7 +177,10 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
             out.flush()?;
         }
     }
-    let confirmed = confirm(client).await;
+    let confirmed = tokio::select! {
+        confirmed = confirm(client) => confirmed,
+        never = show_acknowledged(client, &progress) => match never {},
+    };
     // The broker's own reason says more than a missing confirmation.
     events.refusal()?;
     confirmed?;
@@ -182,8 +192,18 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
 async fn confirm(client: &Client) -> anyhow::Result<()> {
     let flushed = client.flush().await;
     flushed.map_err(|error| outcome_unknown("the broker did not confirm the messages", error, MAY_ARRIVE))?;
-    let acknowledged = client.acknowledged(Duration::from_secs(30)).await;
+    let acknowledged = client.acknowledged_patiently(Duration::from_secs(30)).await;
     acknowledged.map_err(|error| outcome_unknown("messages are without an acknowledgement", error, MAY_ARRIVE))
+}
+
+/// Keeps the progress bar moving while the last messages cross a slow path.
+async fn show_acknowledged(client: &Client, progress: &ProgressBar) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if let acknowledged @ 1.. = client.statistics().acknowledged {
+            progress.set_position(acknowledged);
+        }
+    }
 }
 
 /// Results of the whole command.

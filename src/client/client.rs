@@ -15,6 +15,7 @@ use crate::error::{ConnectError, FlushError};
 use crate::establish::establish;
 use crate::options::ConnectOptions;
 use crate::outbox::PushError;
+use crate::progress::{Deadline, expiry, within};
 use crate::state::{Event, Inner, Session, Statistics};
 use crate::sync::lock;
 
@@ -105,7 +106,7 @@ impl Client {
         let (waiter, answer) = oneshot::channel();
         let mut waiter = Some(waiter);
         let patience = inner.options.timeouts.answer;
-        let pushed = inner.outbox.push(patience, |buffer| {
+        let pushed = inner.outbox.push(expiry(inner, patience), |buffer| {
             let mut state = lock(&inner.state);
             if state.pings.len() >= CLIENT_PINGS_MAX {
                 // A caller that dropped its future has left its ping behind.
@@ -126,7 +127,7 @@ impl Client {
             PushError::Timeout => FlushError::Timeout,
             PushError::Encode(error) => error,
         })?;
-        match tokio::time::timeout(patience, answer).await {
+        match within(inner, patience, answer).await {
             Ok(Ok(())) => Ok(()),
             // `go_offline` has dropped the waiter.
             Ok(Err(_)) => Err(FlushError::Disconnected),
@@ -143,10 +144,22 @@ impl Client {
     /// # Errors
     /// [`FlushError::Timeout`].
     pub async fn acknowledged(&self, patience: Duration) -> Result<(), FlushError> {
+        self.await_answers(Deadline::fixed(patience)).await
+    }
+
+    /// Waits as [`Self::acknowledged`] does, but `patience` limits only the time without progress.
+    ///
+    /// # Errors
+    /// [`FlushError::Timeout`].
+    pub async fn acknowledged_patiently(&self, patience: Duration) -> Result<(), FlushError> {
+        self.await_answers(Deadline::sliding(patience)).await
+    }
+
+    async fn await_answers(&self, mut deadline: Deadline) -> Result<(), FlushError> {
         // Each unanswered publish holds a permit, so all permits are free only when all are answered.
         let all = self.inner().options.in_flight_max.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
         let all = u32::try_from(all).unwrap_or(u32::MAX);
-        match tokio::time::timeout(patience, self.inner().in_flight.acquire_many(all)).await {
+        match deadline.wait(self.inner(), self.inner().in_flight.acquire_many(all)).await {
             Ok(_) => Ok(()),
             Err(_) => Err(FlushError::Timeout),
         }
@@ -170,7 +183,7 @@ impl Client {
         // The pong follows all deliveries that the broker sent before it ended the subscriptions.
         let mut result = self.flush().await;
         if result.is_ok() {
-            result = self.acknowledged(inner.options.timeouts.answer).await;
+            result = self.await_answers(Deadline::of_option(inner.options.timeouts.answer)).await;
         }
         self.close().await;
         result

@@ -21,6 +21,7 @@ use crate::error::ConnectError;
 use crate::establish::{self, Established, establish};
 use crate::message::Delivery;
 use crate::outbox::Taken;
+use crate::progress::POLL;
 use crate::state::{Entry, Event, Inner, UNLIMITED, count};
 use crate::sync::lock;
 use crate::transport::{Reader, Writer};
@@ -208,12 +209,20 @@ async fn read_all(
     kept_bytes: usize,
 ) -> String {
     let mut is_large = false;
+    let mut incomplete_since = None;
     loop {
+        let received_bytes = buffer.len();
         is_large |= buffer.capacity() > kept_bytes;
         let missing = match take_frames(inner, &mut buffer, &limits).await {
             Ok(missing) => missing,
             Err(reason) => return reason,
         };
+        if buffer.is_empty() || buffer.len() < received_bytes {
+            incomplete_since = None;
+        } else if incomplete_since.get_or_insert_with(Instant::now).elapsed() >= POLL {
+            // A large frame is arriving over a slow connection, and all responses wait behind it.
+            lock(&inner.state).progress.note_transit();
+        }
         if is_large && buffer.is_empty() {
             buffer = BytesMut::new();
             is_large = false;
@@ -276,12 +285,7 @@ fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
                 .push_now(|buffer| pong.encode_into(buffer))
                 .map_err(|_| "the broker sends too many probes and does not read the answers".to_owned())?;
         }
-        Control::Pong(Pong { token }) => {
-            let waiter = lock(&inner.state).pings.remove(&token);
-            if let Some(waiter) = waiter {
-                let _ = waiter.send(());
-            }
-        }
+        Control::Pong(Pong { token }) => inner.on_pong(token),
         Control::Goodbye(body) => inner.emit(Event::Goodbye {
             code: body.code,
             text: body.text,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf as _, BytesMut};
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::{CLIENT_NAME_BYTES_MAX, CONTROL_BYTES_MAX_BEFORE_HELLO};
-use glocal_wire::control::{Control, FEATURE_UNREACHED, Hello, PROTOCOL_VERSION, Welcome};
+use glocal_wire::control::{Control, FEATURE_TRANSIT, FEATURE_UNREACHED, Hello, PROTOCOL_VERSION, Welcome};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout_at};
@@ -109,7 +109,7 @@ pub(crate) async fn exchange_hello(
     let protocol = |reason: String| ConnectError::Protocol { address: address.clone(), reason };
     let hello = Hello {
         versions: vec![PROTOCOL_VERSION],
-        features: FEATURE_UNREACHED,
+        features: FEATURE_UNREACHED | FEATURE_TRANSIT,
         client: options.client_name.clone(),
         default_class: options.default_class.code(),
         echo: options.echo,

@@ -60,6 +60,7 @@ mod notices;
 mod options;
 mod origin;
 mod outbox;
+mod progress;
 mod publish;
 mod race;
 mod refused_certificate;
@@ -73,6 +74,7 @@ mod sync;
 mod tls;
 mod transport;
 mod unreached;
+mod window;
 
 pub use address::{Address, AddressError, DEFAULT_QUIC_PORT, DEFAULT_TLS_PORT, Scheme};
 pub use buckets::{
@@ -99,6 +101,8 @@ pub use request::Replies;
 pub use seal::{Agent, OpenError, Opened, Recipient, SealError, Sealed, Sealer};
 pub use state::{Event, Session, Statistics};
 pub use stored::StoredMessage;
+#[doc(hidden)]
+pub use streams::BatchSize;
 pub use streams::{
     AckPolicy, Acknowledgement, Confirmed, ConsumerConfig, ConsumerInfo, CopyInfo, DeliverPolicy, Discard, Paused,
     Pull, Pulled, Purge, Purged, Retention, SequencePair, Source, SourceError, Stored, Storing, StreamConfig,

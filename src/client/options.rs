@@ -60,7 +60,13 @@ pub struct Reconnect {
     pub attempts_max: Option<u32>,
 }
 
+/// Default of [`Timeouts::publish`] and [`Timeouts::answer`].
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Time limits of the client.
+///
+/// At their default of 10 s, `publish` and `answer` count only the time without progress, so a slow path fails no call.
+/// Any other value is a fixed limit.
 #[derive(Clone, Debug)]
 pub struct Timeouts {
     /// Setup of a connection to one address: name lookup, TCP, TLS and the broker's welcome.
@@ -153,8 +159,8 @@ impl ConnectOptions {
             },
             timeouts: Timeouts {
                 connect: Duration::from_millis(limits::HANDSHAKE_MS_MAX),
-                publish: Duration::from_secs(10),
-                answer: Duration::from_secs(10),
+                publish: DEFAULT_TIMEOUT,
+                answer: DEFAULT_TIMEOUT,
                 silence: Duration::from_millis(limits::SESSION_PING_MS),
             },
             in_flight_max: limits::CLIENT_IN_FLIGHT_DEFAULT,

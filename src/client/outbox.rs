@@ -5,12 +5,10 @@
 //! [`CLIENT_OUTBOX_BYTES_CEILING`]. A larger message is accepted if the buffer is below the limit.
 
 use std::sync::Mutex;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_core::limits::{CLIENT_OUTBOX_BYTES_CEILING, CLIENT_OUTBOX_BYTES_MAX};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use crate::sync::lock;
 
@@ -73,18 +71,19 @@ impl Outbox {
         }
     }
 
-    /// Appends a frame, waiting up to `patience` for space and a connection. `encode` runs while the buffer is locked
+    /// Appends a frame, waiting for space and a connection until `expired` completes.
+    /// `encode` runs while the buffer is locked
     /// and succeeds at most once, so state that it changes elsewhere matches the buffer.
     pub(crate) async fn push<E>(
         &self,
-        patience: Duration,
+        expired: impl Future<Output = ()>,
         mut encode: impl FnMut(&mut BytesMut) -> Result<(), E>,
     ) -> Result<(), PushError<E>> {
         // The fast path needs no timer.
         if let Some(done) = self.try_push(CLIENT_OUTBOX_BYTES_MAX, &mut encode) {
             return done;
         }
-        let deadline = Instant::now() + patience;
+        tokio::pin!(expired);
         loop {
             // `notify_waiters` leaves no permit, so the wait is registered before the buffer is tried.
             let changed = self.changed.notified();
@@ -93,8 +92,10 @@ impl Outbox {
             if let Some(done) = self.try_push(CLIENT_OUTBOX_BYTES_MAX, &mut encode) {
                 return done;
             }
-            if tokio::time::timeout_at(deadline, changed).await.is_err() {
-                return Err(PushError::Timeout);
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = &mut expired => return Err(PushError::Timeout),
             }
         }
     }
@@ -185,6 +186,8 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn put(outbox: &Outbox, bytes: usize) -> Result<(), PushError<()>> {
@@ -198,7 +201,7 @@ mod tests {
     async fn publishers_wait_for_space_and_give_up_in_time() {
         let outbox = Outbox::new();
         let push = |patience| {
-            outbox.push::<()>(Duration::from_millis(patience), |b| {
+            outbox.push::<()>(tokio::time::sleep(Duration::from_millis(patience)), |b| {
                 b.extend_from_slice(b"x");
                 Ok(())
             })

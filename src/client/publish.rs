@@ -4,19 +4,26 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use glocal_core::home::STREAMS_PREFIX;
 use glocal_core::name::{Class, Destination};
 use glocal_wire::EncodeError;
 use glocal_wire::control::FEATURE_UNREACHED;
 use glocal_wire::data::{DataHead, DataKind};
 use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::time::Instant;
 
 use crate::Client;
 use crate::error::{FlushError, PublishError};
 use crate::message::{Publish, Published};
 use crate::outbox::PushError;
+use crate::progress::{Deadline, expiry, within};
 use crate::state::{Answer, Inner, Pending, count};
 use crate::sync::lock;
 use crate::unreached::Unreached;
+use crate::window::PACED_BYTES_MIN;
+
+/// Time without progress after which a publish stops waiting for the window.
+const WINDOW_STALL: Duration = Duration::from_secs(5);
 
 /// A publish before it is encoded into the send buffer.
 pub(crate) struct Outgoing<'a> {
@@ -60,6 +67,27 @@ impl Client {
         }
     }
 
+    /// Waits until the path has capacity for a publish. Call it before each of many large messages in `ctrl` or `bulk`,
+    /// so that the broker refuses none as `congested` on a slow path.
+    pub async fn pace(&self, publish: &Publish) {
+        let inner = self.inner();
+        let bytes = publish.payload.len();
+        if bytes < PACED_BYTES_MIN {
+            return;
+        }
+        // Requests for a store travel in `ctrl`, whatever their class.
+        let is_bulk = publish.class == Some(Class::Bulk) && !publish.subject.starts_with(STREAMS_PREFIX);
+        loop {
+            let freed = inner.window_freed.notified();
+            if lock(&inner.state).window.admits(bytes, is_bulk) {
+                return;
+            }
+            if Deadline::sliding(WINDOW_STALL).wait(inner, freed).await.is_err() {
+                lock(&inner.state).window.is_stalled = true;
+            }
+        }
+    }
+
     /// Publishes like [`Self::publish_with`]. With [`Publish::ack`], it also returns the brokers that the message has missed in a
     /// cut. The caller must decide whether that is a failure, for example with [`Unreached::is_failure`].
     ///
@@ -88,7 +116,7 @@ impl Client {
         let _forget = Forget { inner, number, is_reliable };
         send(inner, outgoing).await?;
         if is_reliable || (reply.is_empty() && self.whoami().features & FEATURE_UNREACHED != 0) {
-            let (targets, unreached) = tokio::time::timeout(inner.options.timeouts.answer, answer)
+            let (targets, unreached) = within(inner, inner.options.timeouts.answer, answer)
                 .await
                 .map_err(|_| PublishError::Timeout)?
                 .map_err(|_| PublishError::Closed)??;
@@ -180,10 +208,10 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
         // The fast path needs no timer.
         permit = match inner.in_flight.try_acquire() {
             Ok(permit) => Some(permit),
-            Err(_) => Some(wait_for_permit(inner, patience).await?),
+            Err(_) => Some(Box::pin(wait_for_permit(inner, patience)).await?),
         };
     }
-    let pushed = inner.outbox.push(patience, |buffer| {
+    let pushed = inner.outbox.push(expiry(inner, patience), |buffer| {
         outgoing.encode(buffer)?;
         let waiter = outgoing.waiter.take();
         // The publish is recorded while the buffer is locked, so its answer cannot arrive first.
@@ -191,7 +219,13 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
             && (is_reliable || waiter.is_some())
         {
             let is_request = outgoing.is_request;
-            lock(&inner.state).pending.insert(number, Pending { waiter, is_reliable, is_request, unreached: None });
+            let bytes = outgoing.payload.len();
+            let mut state = lock(&inner.state);
+            let paced = (is_reliable && bytes >= PACED_BYTES_MIN).then(|| (bytes, Instant::now()));
+            if paced.is_some() {
+                state.window.send(bytes);
+            }
+            state.pending.insert(number, Pending { waiter, is_reliable, is_request, unreached: None, paced });
         }
         if let Some(permit) = permit.take() {
             // The acknowledgement releases the permit.
@@ -211,8 +245,7 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
 
 /// Waits until the number of unacknowledged publishes is below its limit.
 async fn wait_for_permit(inner: &Inner, patience: Duration) -> Result<SemaphorePermit<'_>, PublishError> {
-    let acquired =
-        tokio::time::timeout(patience, inner.in_flight.acquire()).await.map_err(|_| PublishError::Timeout)?;
+    let acquired = within(inner, patience, inner.in_flight.acquire()).await.map_err(|_| PublishError::Timeout)?;
     // The semaphore is never closed.
     acquired.map_err(|_| PublishError::Closed)
 }

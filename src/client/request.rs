@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use glocal_core::limits::CLIENT_REQUESTS_MAX;
 use glocal_core::text::hex;
-use tokio::time::Instant;
 
 use crate::Client;
 use crate::backlog::{Backlog, End};
 use crate::error::RequestError;
 use crate::message::{Message, Publish};
 use crate::options::{Buffering, Overflow};
+use crate::progress::Deadline;
 use crate::publish::{Outgoing, send};
 use crate::state::{Inner, OpenRequest};
 use crate::subscription::{Subscribe, subscribe_entry};
@@ -26,7 +26,7 @@ pub struct Replies {
     queue: Arc<Backlog>,
     number: u64,
     subject: String,
-    deadline: Instant,
+    pub(crate) deadline: Deadline,
     remaining: usize,
     is_reliable: bool,
     client: Client,
@@ -66,7 +66,7 @@ impl Client {
         replies_max: usize,
         timeout: Duration,
     ) -> Result<Replies, RequestError> {
-        self.open_request(publish, replies_max, timeout, false).await
+        self.open_request(publish, replies_max, Deadline::fixed(timeout), false).await
     }
 
     /// Sends a request. With `is_for_home`, it has no responders if the tenant's home is out of reach.
@@ -74,12 +74,15 @@ impl Client {
         &self,
         publish: Publish,
         replies_max: usize,
-        timeout: Duration,
+        mut deadline: Deadline,
         is_for_home: bool,
     ) -> Result<Replies, RequestError> {
         let inner = self.inner();
-        let deadline = Instant::now() + timeout;
-        let prefix = tokio::time::timeout_at(deadline, mux(inner)).await.map_err(|_| RequestError::Timeout)??;
+        let standing = lock(&inner.state).mux.clone();
+        let prefix = match standing {
+            Some(prefix) => prefix,
+            None => deadline.wait(inner, Box::pin(mux(inner))).await.map_err(|_| RequestError::Timeout)??,
+        };
         let number = inner.number();
         let queue = Arc::new(Backlog::new(Buffering {
             messages_max: replies_max.min(inner.options.buffering.messages_max).max(1),
@@ -99,7 +102,7 @@ impl Client {
         }
         // The receiver exists before the request is sent, so that its drop removes the entry after any failure.
         let is_reliable = Outgoing { class: publish.class, ..Outgoing::new(&publish.subject, &[]) }.is_reliable(inner);
-        let replies = Replies {
+        let mut replies = Replies {
             queue,
             number,
             subject: publish.subject,
@@ -119,7 +122,7 @@ impl Client {
             is_request: true,
             ..Outgoing::new(&replies.subject, &publish.payload)
         };
-        let sent = tokio::time::timeout_at(deadline, send(inner, outgoing)).await;
+        let sent = replies.deadline.wait(inner, std::pin::pin!(send(inner, outgoing))).await;
         sent.map_err(|_| RequestError::Timeout)?.map_err(RequestError::Publish)?;
         Ok(replies)
     }
@@ -148,7 +151,7 @@ impl Replies {
         if self.remaining == 0 {
             return Err(RequestError::Timeout);
         }
-        match tokio::time::timeout_at(self.deadline, self.queue.next()).await {
+        match self.deadline.wait(self.client.inner(), self.queue.next()).await {
             Err(_) => Err(RequestError::Timeout),
             Ok(Ok(delivery)) => {
                 self.remaining -= 1;
@@ -175,15 +178,11 @@ impl fmt::Debug for Replies {
     }
 }
 
-/// Returns the prefix of reply subjects. Subscribes to the replies at the first request of a connection.
+/// Subscribes to the replies at the first request of a connection, and returns the prefix of their subjects.
 async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
-    let standing = || lock(&inner.state).mux.clone();
-    if let Some(prefix) = standing() {
-        return Ok(prefix);
-    }
     let _one_at_a_time = inner.mux_gate.lock().await;
     // Another request may have subscribed while this one waited.
-    if let Some(prefix) = standing() {
+    if let Some(prefix) = lock(&inner.state).mux.clone() {
         return Ok(prefix);
     }
     let (epoch, session) = {

@@ -13,8 +13,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use glocal_core::deny::Access;
 use glocal_core::limits::CLIENT_EVENTS_MAX;
-use glocal_wire::control::{self, Control, Welcome};
-use tokio::sync::{Semaphore, broadcast, oneshot};
+use glocal_wire::control::{self, Control, PONG_IN_TRANSIT, PONG_SENDING, Welcome};
+use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
@@ -24,6 +25,7 @@ use crate::options::ConnectOptions;
 use crate::outbox::Outbox;
 use crate::sync::lock;
 use crate::unreached::{Unreached, UnreachedTotals};
+use crate::window::Window;
 
 /// A session with a broker. It dereferences to the broker's [`Welcome`], which also has the protocol's version and features.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -183,6 +185,8 @@ pub(crate) struct Pending {
     /// True if its caller gets the outcome from the replies.
     pub(crate) is_request: bool,
     pub(crate) unreached: Option<Box<Unreached>>,
+    /// Size and send time of a publish that the window counts.
+    pub(crate) paced: Option<(usize, Instant)>,
 }
 
 /// Answer of the broker to a publish: the number of its targets, and the brokers that it has missed.
@@ -194,6 +198,27 @@ pub(crate) struct OpenRequest {
     /// True if only the tenant's home can answer it.
     pub(crate) is_for_home: bool,
     pub(crate) unreached: Option<Unreached>,
+}
+
+/// Latest signs of progress, which extend sliding deadlines.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    /// Number of the operation that has got the last response, and the time of that response.
+    pub(crate) response: Option<(u64, Instant)>,
+    /// Last time at which messages were known to be in transit.
+    pub(crate) in_transit_at: Option<Instant>,
+    /// Time of the last ping that has asked the broker for that.
+    pub(crate) asked_at: Option<Instant>,
+}
+
+impl Progress {
+    pub(crate) fn note_response(&mut self, number: u64) {
+        self.response = Some((number, Instant::now()));
+    }
+
+    pub(crate) fn note_transit(&mut self) {
+        self.in_transit_at = Some(Instant::now());
+    }
 }
 
 pub(crate) struct State {
@@ -210,6 +235,8 @@ pub(crate) struct State {
     pub(crate) pings: HashMap<u64, oneshot::Sender<()>>,
     /// Prefix of the reply subjects of this connection, without the request's number.
     pub(crate) mux: Option<Arc<str>>,
+    pub(crate) progress: Progress,
+    pub(crate) window: Window,
 }
 
 /// State of one client; see the module.
@@ -218,6 +245,8 @@ pub(crate) struct Inner {
     pub(crate) outbox: Outbox,
     pub(crate) state: Mutex<State>,
     pub(crate) in_flight: Semaphore,
+    /// Wakes the publishers that wait for the window.
+    pub(crate) window_freed: Notify,
     pub(crate) events: broadcast::Sender<Event>,
     pub(crate) counters: Statistics<AtomicU64>,
     /// Next number for a publish, request or ping.
@@ -255,8 +284,11 @@ impl Inner {
                 cut_of_last_request: None,
                 pings: HashMap::new(),
                 mux: None,
+                progress: Progress::default(),
+                window: Window::default(),
             }),
             in_flight: Semaphore::new(in_flight),
+            window_freed: Notify::new(),
             events: broadcast::Sender::new(events_max),
             counters: Statistics::default(),
             next_number: AtomicU64::new(1),
@@ -319,7 +351,9 @@ impl Inner {
         let pending = std::mem::take(&mut state.pending);
         let requests = std::mem::take(&mut state.requests);
         state.pings.clear();
+        state.window = Window::default();
         drop(state);
+        self.window_freed.notify_waiters();
         for request in requests.into_values() {
             request.queue.end(End::Disconnected);
         }
@@ -353,7 +387,7 @@ impl Inner {
 
     /// Passes the broker's answer to the pending publish.
     pub(crate) fn resolve(&self, seq: u64, answer: Result<u32, PublishError>) {
-        let Some(pending) = lock(&self.state).pending.remove(&seq) else { return };
+        let Some(pending) = self.take_pending(seq) else { return };
         let settle = |unreached: Box<Unreached>, targets: u32| {
             // In `live` and `tele`, an acknowledgement does not count the other brokers.
             let delivered = targets > 0 || (unreached.delivered && !pending.is_reliable);
@@ -373,6 +407,29 @@ impl Inner {
         }
         if let Some(waiter) = pending.waiter {
             let _ = waiter.send(answer);
+        }
+    }
+
+    /// Removes a publish that the broker has answered, and frees its part of the window.
+    fn take_pending(&self, seq: u64) -> Option<Pending> {
+        let mut state = lock(&self.state);
+        let pending = state.pending.remove(&seq)?;
+        state.progress.note_response(seq);
+        if let Some((bytes, sent_at)) = pending.paced {
+            state.window.acknowledge(bytes, sent_at.elapsed());
+            self.window_freed.notify_waiters();
+        }
+        Some(pending)
+    }
+
+    /// Handles a pong: the response to a flush, or a report of a delay.
+    pub(crate) fn on_pong(&self, token: u64) {
+        let mut state = lock(&self.state);
+        let is_own_delay = token == PONG_IN_TRANSIT || (token == PONG_SENDING && !state.pending.is_empty());
+        if is_own_delay {
+            state.progress.note_transit();
+        } else if let Some(waiter) = state.pings.remove(&token) {
+            let _ = waiter.send(());
         }
     }
 
@@ -426,10 +483,13 @@ impl Inner {
         self.emit(Event::Denied(denied));
     }
 
-    /// Returns the request to which a reply subject belongs.
+    /// Returns the request to which a reply subject belongs, and notes the reply as progress.
     pub(crate) fn request_of(&self, inbox: &[u8]) -> Option<Arc<Backlog>> {
         let number = number_of(std::str::from_utf8(inbox).ok()?)?;
-        lock(&self.state).requests.get(&number).map(|request| Arc::clone(&request.queue))
+        let mut state = lock(&self.state);
+        let queue = Arc::clone(&state.requests.get(&number)?.queue);
+        state.progress.note_response(number);
+        Some(queue)
     }
 }
 

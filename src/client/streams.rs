@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use self::pages::Pages;
 use crate::error::{RequestError, StreamError};
+use crate::progress::Deadline;
 use crate::{Client, Message, Origin, Publish, Replies};
 
 /// Defines methods that set the fields of the same names, for a builder.
@@ -31,6 +32,7 @@ macro_rules! setters {
 }
 
 mod atomic;
+mod batch_size;
 mod consumer_config;
 mod copies;
 mod info;
@@ -41,6 +43,7 @@ mod refusal;
 pub(crate) mod site;
 mod stream_config;
 
+pub use batch_size::BatchSize;
 pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy};
 pub use copies::{CopyInfo, Source, SourceError};
 pub use info::{ConsumerInfo, Paused, Purged, SequencePair, StreamInfo, StreamState};
@@ -80,6 +83,8 @@ use time::format_description::well_known::Rfc3339;
 pub struct Streams {
     pub(crate) client: Client,
     pub(crate) timeout: Duration,
+    /// True if `timeout` limits only the time without progress.
+    is_patient: bool,
     /// Store that the caller has named.
     site: Option<Arc<str>>,
 }
@@ -123,6 +128,8 @@ pub struct Storing(Replies);
 #[derive(Debug)]
 pub struct Pull {
     replies: Replies,
+    /// Longest wait after a delivery.
+    timeout: Duration,
     remaining: usize,
     is_served: bool,
     is_unanswered: bool,
@@ -153,10 +160,11 @@ pub enum Acknowledgement<'a> {
 }
 
 impl Client {
-    /// Returns access to the tenant's streams. `timeout` limits the wait for each answer.
+    /// Returns access to the tenant's streams. `timeout` limits the wait for each answer. For slow paths, see
+    /// [`Streams::patient`].
     #[must_use]
     pub fn streams(&self, timeout: Duration) -> Streams {
-        Streams { client: self.clone(), timeout, site: None }
+        Streams { client: self.clone(), timeout, is_patient: false, site: None }
     }
 }
 
@@ -196,6 +204,37 @@ impl Streams {
         Self { timeout, ..self.clone() }
     }
 
+    /// Returns the same access, whose timeout limits only the time without progress. A call then waits while messages to
+    /// or from the store are in transit, and [`Self::send`] [paces](Client::pace) large messages. Transfers of objects,
+    /// lists and watches always work like this.
+    #[must_use]
+    pub fn patient(&self) -> Self {
+        Self { is_patient: true, ..self.clone() }
+    }
+
+    /// Returns true if this access is [patient](Self::patient).
+    #[must_use]
+    pub const fn is_patient(&self) -> bool {
+        self.is_patient
+    }
+
+    fn deadline(&self) -> Deadline {
+        if self.is_patient { Deadline::sliding(self.timeout) } else { Deadline::fixed(self.timeout) }
+    }
+
+    async fn request(&self, publish: Publish) -> Result<Message, RequestError> {
+        self.request_many(publish, 1).await?.next().await
+    }
+
+    /// Works as [`Client::request_many`], with the timeout of this access.
+    ///
+    /// # Errors
+    /// [`RequestError`] if the request cannot be sent.
+    #[doc(hidden)]
+    pub async fn request_many(&self, publish: Publish, replies_max: usize) -> Result<Replies, RequestError> {
+        self.client.open_request(publish, replies_max, self.deadline(), false).await
+    }
+
     /// Returns the subject of a request to this store, such as `$JS.plant.API.INFO` for `INFO`.
     #[must_use]
     pub fn api_subject(&self, request: &str) -> String {
@@ -212,7 +251,7 @@ impl Streams {
     /// [`StreamError`].
     pub async fn api(&self, request: &str, body: Value) -> Result<Value, StreamError> {
         let publish = control(self.api_subject(request), body.to_string());
-        parse(&self.client.request_with(publish, self.timeout).await?)
+        parse(&self.request(publish).await?)
     }
 
     /// Changes some settings in one step of the home. `request` is `STREAM.UPDATE.<stream>` with a JSON merge patch
@@ -224,7 +263,7 @@ impl Streams {
         let mut publish = control(self.api_subject(request), body.to_string());
         // The header is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Merge", "true");
-        parse(&self.client.request_with(publish, self.timeout).await?)
+        parse(&self.request(publish).await?)
     }
 
     /// Has the home check a set of changes as a whole, and with `makes` also make them. `docs/JETSTREAM.md` describes the body and the
@@ -236,7 +275,7 @@ impl Streams {
         let mut publish = control(self.api_subject(request), body);
         // The header is constant, so adding it cannot fail.
         let _ = publish.headers.add(CHANGES_HEADER, if makes { "make" } else { "check" });
-        parse(&self.client.request_with(publish, self.timeout).await?)
+        parse(&self.request(publish).await?)
     }
 
     /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`. An item that exists all the time
@@ -289,7 +328,10 @@ impl Streams {
                 publish.headers.add(EXPECTED_SITE_HEADER, site).map_err(|error| bad_request(error.to_string()))?;
             }
         }
-        Ok(Storing(self.client.open_request(publish, 1, self.timeout, true).await?))
+        if self.is_patient {
+            self.client.pace(&publish).await;
+        }
+        Ok(Storing(self.client.open_request(publish, 1, self.deadline(), true).await?))
     }
 
     /// Asks a consumer for up to `batch` messages. The pull waits up to `wait` for the first message, and then ends as
@@ -303,8 +345,8 @@ impl Streams {
         let bytes = self.client.inner().options.buffering.bytes_max / 2;
         let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
         let publish = control(self.api_subject(&format!("CONSUMER.MSG.NEXT.{stream}.{consumer}")), body.to_string());
-        let replies = self.client.request_many(publish, batch, wait.saturating_add(self.timeout)).await?;
-        Ok(Pull { replies, remaining: batch, is_served: false, is_unanswered: false })
+        let replies = self.client.open_request(publish, batch, self.deadline().delayed(wait), false).await?;
+        Ok(Pull { replies, timeout: self.timeout, remaining: batch, is_served: false, is_unanswered: false })
     }
 
     /// Answers a delivery, and waits until the answer is stored.
@@ -329,7 +371,7 @@ impl Streams {
         let mut publish = control(subject.to_owned(), body);
         // The header asks the home to say if the delivery is stale. It is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Tell", "stale");
-        match self.client.request_with(publish, self.timeout).await?.status() {
+        match self.request(publish).await?.status() {
             None => Ok(()),
             Some((409, _)) => Err(StreamError::Stale),
             Some((code, text)) => Err(StreamError::Status { code, text: text.to_owned() }),
@@ -338,6 +380,11 @@ impl Streams {
 }
 
 impl Storing {
+    /// Leaves the response at least `timeout` from now on.
+    pub(crate) fn renew(&mut self, timeout: Duration) {
+        self.0.deadline.renew(timeout);
+    }
+
     /// Waits until the message is stored.
     ///
     /// # Errors
@@ -413,6 +460,7 @@ impl Pull {
         if let Some(Lease { deliveries, seq, .. }) = message.reply().and_then(Lease::parse) {
             self.remaining -= 1;
             self.is_served = true;
+            self.replies.deadline.renew(self.timeout);
             return Ok(Some(Pulled { message, seq, deliveries }));
         }
         self.remaining = 0;

@@ -14,6 +14,7 @@ use crate::error::{Denied, FlushError, SubscribeError};
 use crate::message::Message;
 use crate::options::Buffering;
 use crate::outbox::PushError;
+use crate::progress::{expiry, within};
 use crate::state::{Entry, Inner, UNLIMITED};
 use crate::sync::lock;
 
@@ -75,7 +76,7 @@ pub(crate) async fn subscribe_entry(
     let patience = inner.options.timeouts.answer;
     // After a timeout, or if this future is dropped, the subscription must not remain at the broker.
     let mut undo = Undo { inner, sid: entry.sid, is_armed: true };
-    let pushed = inner.outbox.push(patience, |buffer| {
+    let pushed = inner.outbox.push(expiry(inner, patience), |buffer| {
         let mut state = lock(&inner.state);
         if state.entries.len() >= SESSION_SUBSCRIPTIONS_MAX {
             return Err(format!("more than {SESSION_SUBSCRIPTIONS_MAX} subscriptions"));
@@ -89,7 +90,7 @@ pub(crate) async fn subscribe_entry(
         PushError::Timeout | PushError::Offline => SubscribeError::Timeout,
         PushError::Encode(text) => SubscribeError::Malformed(text),
     })?;
-    match tokio::time::timeout(patience, answer).await {
+    match within(inner, patience, answer).await {
         Ok(Ok(Ok(()))) => {
             undo.is_armed = false;
             Ok(entry)

@@ -14,4 +14,5 @@ pub(crate) mod publish;
 pub(crate) mod queued;
 pub mod reliable;
 pub mod routed;
+pub(crate) mod transit;
 pub(crate) mod unreached;

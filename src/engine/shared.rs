@@ -15,6 +15,7 @@ pub mod numbers;
 pub(crate) mod pullers;
 pub(crate) mod repeats;
 pub mod session_registry;
+pub(crate) mod transit;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use crate::shared::link::Link;
 use crate::shared::numbers::Numbers;
 use crate::shared::repeats::Repeats;
 use crate::shared::session_registry::SessionRegistry;
+use crate::shared::transit::Transit;
 
 /// Shared state of one node.
 #[derive(Debug)]
@@ -75,6 +77,8 @@ pub struct Shared {
     /// MQTT sessions.
     pub(crate) devices: Devices,
     pub(crate) repeats: Repeats,
+    /// Brokers to and from which messages are delayed.
+    pub(crate) transit: Transit,
     /// Topics that devices of a site publish for streams of the home.
     pub far_topics: FarTopics,
     /// Requests that this broker answers itself.
@@ -116,6 +120,7 @@ impl Shared {
             calls: Calls::default(),
             devices: Devices::default(),
             repeats: Repeats::default(),
+            transit: Transit::default(),
             far_topics: FarTopics::default(),
             inquiries: Inquiries::default(),
             open_loss_reports: Mutex::default(),

@@ -79,7 +79,7 @@ impl Lease {
 
     /// Makes the message a dead letter. After a failure it is delivered again, and has the same fault.
     pub(crate) async fn give_up(&self, reason: &str, log: &Log<'_>) {
-        let streams = self.client.streams(ANSWER_WAIT);
+        let streams = self.client.streams(ANSWER_WAIT).patient();
         match streams.acknowledge(&self.pulled, Acknowledgement::Terminate(reason)).await {
             Ok(()) => log.dead(self.pulled.seq, reason),
             Err(error) if error.is_outage() => self.client.close().await,
@@ -119,6 +119,16 @@ impl Queue {
             }
             self.freed.notified().await;
         }
+    }
+
+    /// Waits for at most one lease until the queued messages are acknowledged.
+    pub(crate) async fn await_acknowledgements(&self) {
+        let drained = async {
+            while !self.is_empty() {
+                self.freed.notified().await;
+            }
+        };
+        let _ = tokio::time::timeout(LEASE, drained).await;
     }
 
     pub(crate) fn push(&self, lease: Lease, publish: Option<Publish>) {

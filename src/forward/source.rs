@@ -21,7 +21,7 @@ use crate::route::{FabricTenant, Original, Route, Stays};
 const LAST_WAIT: Duration = Duration::from_millis(25);
 /// Pause in which a tenant's rate allows further repeats: its default burst.
 const RATE_PAUSE: Duration = Duration::from_secs(1);
-/// Longest time for the messages of one pull: a large one on a slow link. Pings and the broker find a dead link or store sooner.
+/// Longest time without progress in a pull. Pings and the broker find a dead link or store sooner.
 const PULL_PATIENCE: Duration = Duration::from_secs(120);
 /// Time for the messages of a pull from which the next one is smaller, so that no lease ends on a slow link.
 const SLOW_PULL: Duration = Duration::from_secs(1);
@@ -156,7 +156,7 @@ impl<'f> Source<'f> {
 
     /// Prepares the consumer for a run.
     async fn begin(&mut self, client: &Client) -> Result<Run, Trouble> {
-        let streams = client.streams(ANSWER_WAIT);
+        let streams = client.streams(ANSWER_WAIT).patient();
         let streams = self.wanted.site.as_ref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
         self.queue.emptied().await;
         let to = self.to.tenant();
@@ -266,6 +266,7 @@ impl<'f> Source<'f> {
         let mut pull = streams.pull(&self.wanted.stream, &self.wanted.name, batch, wait).await?;
         let mut count = 0;
         let mut first_at = None;
+        let asked_at = Instant::now();
         while let Some(pulled) = pull.next().await? {
             first_at.get_or_insert_with(Instant::now);
             count += 1;
@@ -281,6 +282,10 @@ impl<'f> Source<'f> {
             run.batch = count / 2;
         } else {
             run.batch = run.batch.max(2 * count);
+        }
+        if asked_at.elapsed() > PULL_WAIT + SLOW_PULL {
+            // The leases may have expired in transit, and the next pull would fetch the same messages again.
+            self.queue.await_acknowledgements().await;
         }
         Ok(Some(count))
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use glocal_client::{Client, ErrorKind, RequestError, Stored, Storing, StreamError, Streams};
 use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::end::{End, NO_DEADLINE, Pauses};
 use crate::log::{Log, Notice, Side};
@@ -19,7 +19,7 @@ use crate::refusal;
 
 /// Longest time without any answer, besides that for the size of the first message.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// Slowest link on which a large message gets its confirmation in time, in bytes per second.
+/// Slowest link on which a large message gets its confirmation in time if the broker reports no progress, in bytes per second.
 const SLOW_LINK: usize = 16 * 1024;
 /// Delay of a confirmation, beyond two round trips, from which nothing more is sent. A store that has crashed with some messages
 /// must not get later ones after its restart.
@@ -105,11 +105,11 @@ impl<'f> Target<'f> {
     /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in flight.
     async fn send_all(&mut self, client: &Client, flight: &mut Flight) -> StreamError {
         loop {
-            flight.fill(self.queue, self.takes_ttl).await;
-            let deadline = flight.deadline();
+            flight.fill(client, self.queue, self.takes_ttl).await;
+            let awaited = flight.awaited();
             let overdue = async {
-                match deadline {
-                    Some(deadline) => sleep_until(deadline).await,
+                match awaited {
+                    Some((since, timeout)) => client.stalled(since, timeout).await,
                     None => std::future::pending().await,
                 }
             };
@@ -173,14 +173,17 @@ impl Flight {
     }
 
     /// Sends the next messages of the queue, as far as the window allows.
-    async fn fill(&mut self, queue: &Queue, takes_ttl: Option<bool>) {
+    async fn fill(&mut self, client: &Client, queue: &Queue, takes_ttl: Option<bool>) {
         while self.has_room(queue.window())
             && let Some((publish, bytes, has_ttl)) = queue.publish_at(self.sent.len(), takes_ttl != Some(false))
         {
             let at = Instant::now();
             self.bytes += bytes;
-            let storing = timeout(time_for(self.bytes), self.streams.send(publish)).await;
-            let storing = storing.unwrap_or(Err(RequestError::Timeout.into()));
+            let storing = tokio::select! {
+                biased;
+                storing = self.streams.send(publish) => storing,
+                () = client.stalled(at, time_for(self.bytes)) => Err(RequestError::Timeout.into()),
+            };
             self.sent.push_back(Sent { storing, bytes, at, is_probe: has_ttl && takes_ttl.is_none() });
         }
     }
@@ -196,9 +199,9 @@ impl Flight {
         LATE + 2 * self.round_trip.unwrap_or_default()
     }
 
-    /// Returns the time at which the first message has failed without an answer.
-    fn deadline(&self) -> Option<Instant> {
-        self.sent.front().map(|first| first.at.max(self.answered_at) + time_for(first.bytes))
+    /// Returns the start of the wait for the first message's response, and its longest time without progress.
+    fn awaited(&self) -> Option<(Instant, Duration)> {
+        self.sent.front().map(|first| (first.at.max(self.answered_at), time_for(first.bytes)))
     }
 
     /// Waits for the answer to the first message, and for ever if there is none.

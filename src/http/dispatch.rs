@@ -83,6 +83,7 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         let timeout = Duration::from_millis(target.number(&TIMEOUT));
         site = target.text(SITE.name).map(str::to_owned);
         let streams = link.client.streams(timeout);
+        let streams = if target.text(TIMEOUT.name).is_none() { streams.patient() } else { streams };
         let streams = site.as_deref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
         let conditions = Conditions::of(&head.headers)?;
         let is_head = head.method == Method::HEAD;

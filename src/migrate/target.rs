@@ -58,7 +58,9 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(client: &Client, streams: Streams, timeout: Duration) -> Self {
-        Self { streams, anywhere: client.streams(timeout), payload_bytes_max: client.whoami().max_payload as usize }
+        let anywhere = client.streams(timeout);
+        let anywhere = if streams.is_patient() { anywhere.patient() } else { anywhere };
+        Self { streams, anywhere, payload_bytes_max: client.whoami().max_payload as usize }
     }
 
     pub(crate) async fn ask<T: DeserializeOwned>(

@@ -46,6 +46,13 @@ pub const PROTOCOL_VERSION: u16 = 1;
 /// Bit of [`Hello::features`] and [`Welcome::features`]: the client learns of publishes that miss a broker, see [`Unreached`].
 pub const FEATURE_UNREACHED: u64 = 1;
 
+/// Bit of [`Hello::features`] and [`Welcome::features`]: the broker reports delays with [`PONG_IN_TRANSIT`] and [`PONG_SENDING`].
+pub const FEATURE_TRANSIT: u64 = 2;
+/// Token of an unsolicited [`Pong`]: the client's input, or the traffic with a store that it uses, is delayed but not lost.
+pub const PONG_IN_TRANSIT: u64 = u64::MAX;
+/// Token of an unsolicited [`Pong`]: publishes of the client's tenant are delayed on their path to a reachable broker.
+pub const PONG_SENDING: u64 = u64::MAX - 1;
+
 /// Bit of [`BridgeHello::features`]: on the sender's edge, each tenant has its own connection. Both sides must agree.
 pub const FEATURE_DEDICATED: u64 = 1;
 

@@ -2,9 +2,10 @@
 
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use glocal_client::{ErrorKind, StoredMessage};
+use glocal_client::{BatchSize, ErrorKind, StoredMessage};
 use serde_json::json;
 
 use super::part;
@@ -18,6 +19,8 @@ use crate::store::Store;
 /// Number of requests at a time, which hides the round trips. Large messages need fewer.
 const WINDOW: u64 = 64;
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
+/// Time that the responses of one window should take. The store's other responses to this broker wait behind them.
+const WINDOW_DURATION: Duration = Duration::from_secs(10);
 /// Number of times that the export goes on with messages that have come meanwhile. In a bucket, they replace earlier ones.
 const ROUNDS: usize = 3;
 
@@ -48,12 +51,16 @@ pub(super) async fn export(
         }
         let before = info.state.first_seq.saturating_sub(1);
         let mut window = 1;
+        let mut timely = BatchSize::new(1, usize::MAX, WINDOW_DURATION);
         while last_seq < end {
+            let asked_at = Instant::now();
             let messages;
             (messages, last_seq) = read_after(store, name, last_seq, window, end).await?;
             // A sparse stream gets small windows.
             let largest = messages.iter().map(|message| message.payload.len() as u64).max().unwrap_or(0);
             window = (2 * messages.len() as u64).min(WINDOW_BYTES / largest.max(1)).clamp(1, WINDOW);
+            timely.note(messages.len(), asked_at.elapsed());
+            window = window.min(timely.messages() as u64);
             for message in messages {
                 let line = Line::new(&message, find(&message)?);
                 let written = serde_json::to_writer(&mut file, &line).map_err(io::Error::from);

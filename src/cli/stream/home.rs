@@ -31,6 +31,9 @@ pub(super) const NO_SITE: &str = "the broker of the site must be up, and the edg
 /// Longest wait for an answer that only improves a warning.
 const GLANCE: Duration = Duration::from_secs(2);
 
+/// Longest time without progress for a command without `--timeout`.
+const STALL: Duration = Duration::from_secs(15);
+
 /// Arguments of one command, and the flags of all commands that talk to the home.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remote<A: clap::Args> {
@@ -40,9 +43,9 @@ pub(crate) struct Remote<A: clap::Args> {
     /// Prints JSON: one object per line.
     #[arg(long, display_order = 900)]
     json: bool,
-    /// Maximum time for each answer, such as 1m; a number alone means seconds.
-    #[arg(short, long, value_name = "DURATION", default_value = "15", value_parser = seconds, display_order = 901)]
-    timeout: Duration,
+    /// Maximum time for each answer, such as 1m; a number alone means seconds. By default, 15 s without progress.
+    #[arg(short, long, value_name = "DURATION", value_parser = seconds, display_order = 901)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     args: Box<A>,
     #[command(flatten)]
@@ -67,10 +70,11 @@ impl<A: clap::Args> Remote<A> {
         block_on(async move {
             let client = self.connect.connect(self.reconnects).await?;
             let outage = self.reconnects.then(Outage::default);
-            let streams = client.streams(self.timeout);
+            let timeout = self.timeout.unwrap_or(STALL);
+            let streams = client.streams(timeout);
+            let streams = if self.timeout.is_none() { streams.patient() } else { streams };
             let streams = self.site.map(|site| streams.at_site(&site)).transpose()?.unwrap_or(streams);
-            let home =
-                Home { streams, client, json: self.json, timeout: self.timeout, outage, is_in_vain: Cell::new(false) };
+            let home = Home { streams, client, json: self.json, timeout, outage, is_in_vain: Cell::new(false) };
             let result = match command(&home, *self.args).await {
                 Err(error) => Err(home.with_site_in_hint(error).await),
                 done => done,

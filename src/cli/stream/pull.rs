@@ -12,14 +12,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use glocal_client::{AckPolicy, Acknowledgement, Pulled};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::consumer::{Choice, Consumer, state};
 use super::get::{Entry, none_refused, origin_fact};
 use super::home::Home;
 use super::pipe::Pipe;
 use super::units::{duration, show_duration};
-use super::worker::Worker;
+use super::worker::{BATCH_MAX, Worker};
 use crate::failure::with_hint;
 use crate::output::{Out, PipeClosed, complain, stderr_is_terminal};
 use crate::sealing::OpenArgs;
@@ -113,22 +113,37 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     };
 
     // A message that is given back has used one of its deliveries, so few are taken ahead of a reader that may end.
-    let mut size = if args.follow { 1 } else { COMMAND_BATCH_MAX };
+    let mut size = if args.follow { 1 } else { BATCH_MAX };
+    let wait = Duration::from_nanos(args.wait);
+    let mut prefetched = None;
     let mut taken = 0;
     while taken < wanted {
-        if pipe.is_some_and(Pipe::is_closed) {
+        if prefetched.is_none() && pipe.is_some_and(Pipe::is_closed) {
             return Err(PipeClosed.into());
         }
-        let batch = worker.take(size.min(wanted - taken), Duration::from_nanos(args.wait)).await?;
+        let batch = match prefetched.take() {
+            Some(batch) => batch?,
+            None if args.nak && !args.follow => worker.take(wanted.min(COMMAND_BATCH_MAX), wait).await?,
+            None => worker.take_timely(size.min(wanted - taken), wait).await?,
+        };
+        taken += batch.len();
         // A refused message gets no answer. It returns after its lease, and another worker may have its key.
         let accept = |pulled: &Pulled| Some((pulled.clone(), entry(pulled).accept(sealer.as_ref())?));
         let (accepted, entries): (Vec<_>, Vec<_>) = batch.iter().filter_map(accept).unzip();
-        let printed = process(&worker, &accepted, entries, form, answer).await?;
+        // The next pull follows the acknowledgements without waiting for their responses, which saves a round trip.
+        let (all_answered, answered) = oneshot::channel();
+        let prefetches = !args.follow && !args.nak && !wait.is_zero() && taken < wanted;
+        let prefetch = async {
+            let is_due = prefetches && answered.await.is_ok();
+            Ok(if is_due { Some(worker.take_timely(wanted - taken, wait).await) } else { None })
+        };
+        let (printed, next) =
+            tokio::try_join!(process(&worker, &accepted, entries, form, answer, all_answered), prefetch)?;
+        prefetched = next;
         if has_leases {
             worker.give_back(accepted.get(printed.count..).unwrap_or_default()).await;
         }
         printed.result?;
-        taken += batch.len();
         if args.follow {
             size = next_size(size, batch.len(), printed.duration);
         }
@@ -166,25 +181,33 @@ struct Printed {
     result: anyhow::Result<()>,
 }
 
-/// Prints messages, and answers each as soon as it is printed.
+/// Prints messages, and answers each as soon as it is printed. Signals `all_answered` with the last acknowledgement.
 async fn process(
     worker: &Worker<'_>,
     batch: &[Pulled],
     entries: Vec<Entry>,
     form: Form,
     answer: Option<Acknowledgement<'_>>,
+    all_answered: oneshot::Sender<()>,
 ) -> anyhow::Result<Printed> {
     // A slow reader blocks the output, so another thread prints.
     let (progress, mut results) = mpsc::channel(COMMAND_BATCH_MAX);
     let printer = tokio::task::spawn_blocking(move || print(&entries, form, &progress));
     let Some(answer) = answer else { return Ok(printer.await?) };
     let printed = Cell::new(0);
+    let mut all_answered = Some(all_answered);
     let answers = stream::poll_fn(|cx| results.poll_recv(cx)).zip(stream::iter(batch)).map(|((), pulled)| {
         printed.set(printed.get() + 1);
-        worker.answer(pulled, answer)
+        let signal = all_answered.take_if(|_| printed.get() == batch.len());
+        async move {
+            if let Some(signal) = signal {
+                let _ = signal.send(());
+            }
+            worker.answer(pulled, answer).await
+        }
     });
     tokio::select! {
-        answered = answers.buffer_unordered(COMMAND_BATCH_MAX).try_collect::<()>() => answered?,
+        answered = answers.buffer_unordered(BATCH_MAX).try_collect::<()>() => answered?,
         never = worker.prolong(batch, &printed) => match never {},
     }
     Ok(printer.await?)

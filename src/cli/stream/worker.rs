@@ -2,17 +2,25 @@
 //! the output is blocked, and repeats acknowledgements across a restart of the store.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use glocal_client::{Acknowledgement, Pulled, RequestError, StreamError, Streams};
+use glocal_client::{Acknowledgement, BatchSize, Pulled, RequestError, StreamError, Streams};
+use serde_json::Value;
 
 use super::consumer::Consumer;
 use super::home::Home;
 use crate::output::complain;
 
-/// Time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
+/// Least time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// Size of the first pull, before the speed of the path is known.
+const FIRST_BATCH: usize = 8;
+/// Size of the largest pull: a second of small messages at 10 Mbit/s.
+pub(super) const BATCH_MAX: usize = 1_000;
+/// Least and greatest time that the messages of one pull should take to arrive.
+const PULL_DURATION_MIN: Duration = Duration::from_secs(2);
+const PULL_DURATION_MAX: Duration = Duration::from_secs(12);
 
 /// Worker of one consumer.
 pub(super) struct Worker<'w> {
@@ -20,17 +28,30 @@ pub(super) struct Worker<'w> {
     consumer: &'w Consumer,
     /// True if the worker waits for a home that is away.
     waits_for_home: bool,
+    /// Number of messages that arrive well within their lease.
+    timely: Cell<BatchSize>,
+    /// Time after which an acknowledgement is repeated. It follows the round-trip time.
+    patience: Cell<Duration>,
 }
 
 impl<'w> Worker<'w> {
-    pub(super) const fn new(home: &'w Home, consumer: &'w Consumer, waits_for_home: bool) -> Self {
-        Self { home, consumer, waits_for_home }
+    pub(super) fn new(home: &'w Home, consumer: &'w Consumer, waits_for_home: bool) -> Self {
+        let duration = lease(consumer).map_or(PULL_DURATION_MAX, |lease| lease * 2 / 5);
+        let duration = duration.clamp(PULL_DURATION_MIN, PULL_DURATION_MAX);
+        let allowed = consumer.info.json().pointer("/config/max_batch").and_then(Value::as_u64);
+        let allowed = allowed.and_then(|max| usize::try_from(max).ok()).filter(|max| *max > 0);
+        let timely = BatchSize::new(FIRST_BATCH, allowed.unwrap_or(BATCH_MAX).min(BATCH_MAX), duration);
+        Self { home, consumer, waits_for_home, timely: Cell::new(timely), patience: Cell::new(PATIENCE) }
     }
 
-    /// Returns the shortest time that a delivery is leased.
-    pub(super) fn lease(&self) -> Duration {
-        let config = &self.consumer.info.config;
-        config.backoff.iter().copied().min().or(config.ack_wait).unwrap_or_default()
+    /// Works as [`Self::take`], but takes no more than the path carries well within a lease.
+    pub(super) async fn take_timely(&self, size: usize, wait: Duration) -> anyhow::Result<Vec<Pulled>> {
+        let mut timely = self.timely.get();
+        let asked_at = Instant::now();
+        let batch = self.take(size.min(timely.messages()), wait).await?;
+        timely.note(batch.len(), asked_at.elapsed());
+        self.timely.set(timely);
+        Ok(batch)
     }
 
     /// Takes up to `size` messages. Returns none if the home is away, or has none within `wait`.
@@ -55,10 +76,13 @@ impl<'w> Worker<'w> {
 
     /// Answers a delivery, and waits until the home has stored the answer.
     pub(super) async fn answer(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> anyhow::Result<()> {
-        let streams = if self.waits_for_home { self.impatient() } else { self.home.streams.clone() };
         loop {
+            let patience = self.patience.get();
+            let streams = if self.waits_for_home { self.impatient() } else { self.home.streams.clone() };
+            let sent_at = Instant::now();
             match streams.acknowledge(pulled, how).await {
                 Ok(()) => {
+                    self.set_patience(4 * sent_at.elapsed());
                     self.home.note_answer();
                     return Ok(());
                 }
@@ -66,7 +90,12 @@ impl<'w> Worker<'w> {
                     complain("warning", &format!("message {}: {}", pulled.seq, StreamError::Stale));
                     return Ok(());
                 }
-                Err(error) => self.home.outlast(&self.consumer.title, error).await?,
+                Err(error) => {
+                    if error == RequestError::Timeout.into() {
+                        self.set_patience(2 * patience);
+                    }
+                    self.home.outlast(&self.consumer.title, error).await?;
+                }
             }
         }
     }
@@ -75,7 +104,7 @@ impl<'w> Worker<'w> {
     pub(super) async fn prolong(&self, batch: &[Pulled], printed: &Cell<usize>) -> std::convert::Infallible {
         let streams = self.impatient();
         loop {
-            tokio::time::sleep(self.lease() / 4).await;
+            tokio::time::sleep(lease(self.consumer).unwrap_or_default() / 4).await;
             let waiting = batch.iter().skip(printed.get());
             // Errors are ignored here. If a lease has ended anyway, the final acknowledgement reports it.
             join_all(waiting.map(|pulled| streams.acknowledge(pulled, Acknowledgement::InProgress))).await;
@@ -90,6 +119,16 @@ impl<'w> Worker<'w> {
     }
 
     fn impatient(&self) -> Streams {
-        self.home.streams.with_timeout(PATIENCE)
+        self.home.streams.with_timeout(self.patience.get())
     }
+
+    fn set_patience(&self, patience: Duration) {
+        self.patience.set(patience.min(self.home.timeout).max(PATIENCE));
+    }
+}
+
+/// Returns the shortest time that a delivery is leased.
+fn lease(consumer: &Consumer) -> Option<Duration> {
+    let config = &consumer.info.config;
+    config.backoff.iter().copied().min().or(config.ack_wait)
 }

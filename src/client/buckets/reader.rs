@@ -10,20 +10,25 @@ use std::time::{Duration, SystemTime};
 use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use serde_json::json;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::life::{Life, Point};
-use super::retry::without_deadline;
 use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
+use crate::progress::Deadline;
 use crate::request::token;
 use crate::stored::StoredMessage;
-use crate::streams::{AckPolicy, ConsumerConfig, DeliverPolicy, Lease, Pull, control};
+use crate::streams::{AckPolicy, BatchSize, ConsumerConfig, DeliverPolicy, Lease, Pull, control};
 
 /// Time for which a pull waits for a change. After it, the reader checks that no delivery was lost.
 const IDLE_PULL: Duration = Duration::from_secs(10);
 /// Time without a pull after which the home deletes the consumer of a reader that has gone.
 const ABANDONED: Duration = Duration::from_secs(30);
+
+/// Time that the messages of one pull should take. The round trip between two pulls is then negligible.
+const PULL_DURATION: Duration = Duration::from_secs(20);
+/// Least size of the first pull: 1 MiB of an object.
+const FIRST_BATCH_MIN: usize = 8;
 
 /// Start of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +64,7 @@ pub(super) enum Step {
 pub(super) struct Reader {
     bucket: Bucket,
     selection: Selection,
+    batch: BatchSize,
     /// Lowest sequence that the caller has not passed yet.
     next_seq: u64,
     /// State of the bucket that `next_seq` refers to; `None` before the first consumer.
@@ -95,9 +101,9 @@ struct Consumer {
 #[derive(Debug)]
 struct OpenPull {
     pull: Pull,
-    is_served: bool,
-    /// Time at which a silent pull counts as lost.
-    lost_at: Instant,
+    /// Number of messages that have arrived.
+    count: usize,
+    sent_at: Instant,
 }
 
 /// Result of [`Consumer::advance`].
@@ -125,8 +131,12 @@ impl Reader {
 
     /// Makes a reader that sends nothing before its first step.
     pub(super) fn new(bucket: &Bucket, selection: Selection) -> Self {
+        let mut bucket = bucket.clone();
+        bucket.streams = bucket.streams.patient();
+        let first_batch = (selection.batch / 8).max(FIRST_BATCH_MIN);
         Self {
-            bucket: bucket.clone(),
+            bucket,
+            batch: BatchSize::new(first_batch, selection.batch, PULL_DURATION),
             next_seq: if let WatchFrom::Revision(seq) = selection.from { seq.max(1) } else { 1 },
             selection,
             known: None,
@@ -140,9 +150,13 @@ impl Reader {
 
     /// Returns the next stored message, or `None` at the end of the bucket. Waits for the end of a short outage.
     pub(super) async fn next_stored(&mut self) -> Result<Option<StoredMessage>, BucketError> {
-        let ends_at = Instant::now() + self.bucket.streams.timeout + Duration::from_millis(BUCKET_OUTAGE_MS_MAX);
+        let client = self.bucket.streams.client.clone();
+        let mut deadline = Deadline::sliding(self.bucket.streams.timeout + Duration::from_millis(BUCKET_OUTAGE_MS_MAX))
+            .only_in_transit();
         let mut cause = StreamError::from(RequestError::Timeout);
-        while let Ok(step) = timeout_at(ends_at, self.step()).await {
+        loop {
+            let step = deadline.wait(client.inner(), std::pin::pin!(self.step())).await;
+            let Ok(step) = step else { return Err(cause.into()) };
             match step? {
                 Step::Message(message) => return Ok(Some(message)),
                 Step::CaughtUp => {
@@ -153,7 +167,6 @@ impl Reader {
                 Step::Resumed => {}
             }
         }
-        Err(cause.into())
     }
 
     /// Waits for the next event. No message is lost if the future is dropped.
@@ -176,7 +189,7 @@ impl Reader {
                 self.close().await;
                 continue;
             }
-            match consumer.advance(&self.bucket, self.selection.batch).await {
+            match consumer.advance(&self.bucket, &mut self.batch).await {
                 Ok(Advance::Message(message)) if message.seq >= self.next_seq => {
                     self.next_seq = message.seq.saturating_add(1);
                     if let Some(known) = &mut self.known {
@@ -260,24 +273,22 @@ impl Reader {
 
 impl Consumer {
     /// Waits for the next message or the end of a pull. Pulls first if no pull is open.
-    async fn advance(&mut self, bucket: &Bucket, batch: usize) -> Result<Advance, BucketError> {
-        let silence = bucket.streams.timeout;
+    async fn advance(&mut self, bucket: &Bucket, batch: &mut BatchSize) -> Result<Advance, BucketError> {
         let open = match &mut self.pull {
             Some(open) => open,
             None => {
                 let wait = if self.pending == 0 { IDLE_PULL } else { Duration::ZERO };
-                let pull = without_deadline(&bucket.streams).pull(&bucket.stream, &self.name, batch, wait).await?;
-                self.pull.insert(OpenPull { pull, is_served: false, lost_at: Instant::now() + wait + silence })
+                let pull = bucket.streams.pull(&bucket.stream, &self.name, batch.messages(), wait).await?;
+                self.pull.insert(OpenPull { pull, count: 0, sent_at: Instant::now() })
             }
         };
-        let next = timeout_at(open.lost_at, open.pull.next()).await;
-        let Some(pulled) = next.unwrap_or(Err(RequestError::Timeout.into()))? else {
-            let is_served = open.is_served;
+        let Some(pulled) = open.pull.next().await? else {
+            batch.note(open.count, open.sent_at.elapsed());
+            let is_served = open.count > 0;
             self.pull = None;
             return if is_served { Ok(Advance::Nothing) } else { self.compare(bucket).await };
         };
-        open.is_served = true;
-        open.lost_at = Instant::now() + silence;
+        open.count += 1;
 
         let numbers = pulled.message.reply().and_then(Lease::parse).ok_or(StreamError::Malformed)?;
         if numbers.delivery != self.delivery + 1 {

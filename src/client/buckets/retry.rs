@@ -41,10 +41,3 @@ impl RetryBudget {
         if now >= ends_at { Err(RequestError::Timeout.into()) } else { Ok(()) }
     }
 }
-
-/// Returns access whose requests have no deadline of their own, for a caller that limits the silence between answers
-/// instead. On a slow link, the last of many chunks arrives long after it was asked for.
-pub(super) fn without_deadline(streams: &Streams) -> Streams {
-    const YEAR: Duration = Duration::from_secs(365 * 86_400);
-    streams.with_timeout(YEAR)
-}

@@ -19,7 +19,9 @@ pub const HOME_TAKEN_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of one tenant's answers that wait for room in the mesh, in bytes, and at most a quarter of the tenant's memory.
 /// Further answers without room are dropped.
 pub const HOME_OUTBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Longest time that an answer waits for room in the mesh, in milliseconds. Its requester has given up by then.
+/// Longest wait for one response while messages are in transit on a slow path, in milliseconds: 1 MB at 14 kbit/s.
+pub const TRANSIT_WAIT_MS_MAX: u64 = 600_000;
+/// Longest time that an answer waits for room in the mesh, in milliseconds, unless the path is merely slow.
 pub const HOME_OUTBOX_MS_MAX: u64 = 30_000;
 /// Interval at which a home looks for room for waiting answers, in milliseconds.
 pub const HOME_RETRY_MS: u64 = 2;
@@ -39,7 +41,7 @@ pub const SESSION_INBOXES_MAX: usize = 4096;
 pub const PULL_RESERVED_BYTES: usize = 768;
 /// Largest body of a pull that the session's broker reads, in bytes. Clients send a tenth of it.
 pub const PULL_BODY_BYTES_MAX: usize = 1024;
-/// Time after its expiry at which the session's broker ends a pull that the home has not ended, in milliseconds.
+/// Time after its expiry and its last delivery at which the session's broker ends a pull that the home has not ended, in milliseconds.
 pub const PULL_OVERDUE_MS: u64 = 5_000;
 /// Shortest time between two searches for such pulls in one session, in milliseconds.
 pub const PULL_REVIEW_MS_MIN: u64 = 1_000;

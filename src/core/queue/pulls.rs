@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::limits::{CREDIT_BYTES_MAX, PULL_RESERVED_BYTES, SESSION_INBOXES_MAX};
+use crate::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_RESERVED_BYTES, SESSION_INBOXES_MAX};
 use crate::mesh::routes::BrokerIndex;
 use crate::name::SiteName;
 use crate::queue::listeners::SessionListeners;
@@ -147,7 +147,7 @@ impl SessionPulls {
     }
 
     /// Notes a message of `bytes` bytes for an inbox, from the store at the broker `from`.
-    pub fn served(&mut self, inbox: &str, from: BrokerIndex, bytes: u64) {
+    pub fn served(&mut self, inbox: &str, from: BrokerIndex, bytes: u64, now: Time) {
         let window_bytes = crate::home::window_bytes(bytes);
         self.owed_bytes += window_bytes;
         match self.owed_to.back_mut() {
@@ -156,6 +156,9 @@ impl SessionPulls {
         }
         if let Some(entry) = self.inboxes.get_mut(inbox) {
             entry.expected.single = None;
+            // The status that ends the pulls travels behind their deliveries.
+            entry.expected.overdue_at =
+                entry.expected.overdue_at.map(|time| time.max(now.plus_millis(PULL_OVERDUE_MS)));
         }
         self.ended(inbox, Some(Amount { messages: 1, bytes: Some(bytes) }));
     }
@@ -251,7 +254,7 @@ mod tests {
         let (mut pulls, pool) = empty();
         pulls.add("a", pull(10, Some(1000)), 1 << 20);
         pulls.add("a", pull(5, Some(500)), 1 << 20);
-        pulls.served("a", BrokerIndex(0), 100);
+        pulls.served("a", BrokerIndex(0), 100, Time(0));
         assert_eq!(pulls.rest("a"), Amount { messages: 14, bytes: Some(1400) });
         pulls.ended("a", None);
         assert_eq!(pulls.rest("a"), Amount { messages: 9, bytes: Some(900) });
@@ -274,7 +277,7 @@ mod tests {
     fn only_bytes_that_have_left_the_lane_are_credited() {
         let (mut pulls, _pool) = empty();
         pulls.add("a", pull(1, None), 40_000);
-        pulls.served("a", BrokerIndex(0), 30_000);
+        pulls.served("a", BrokerIndex(0), 30_000, Time(0));
         let owed = crate::home::window_bytes(30_000);
         assert_eq!(pulls.credit(25_000), None);
         assert_eq!(pulls.credit(15_000), Some(owed - 15_000));
@@ -287,7 +290,7 @@ mod tests {
         let (mut pulls, _pool) = empty();
         let [home, site] = [0, 1].map(BrokerIndex);
         for from in [home, site, home, home] {
-            pulls.served("a", from, 1000);
+            pulls.served("a", from, 1000, Time(0));
         }
         let one = crate::home::window_bytes(1000);
         assert_eq!(pulls.credited(one + 5), BTreeMap::from([(home, one), (site, 5)]));

@@ -268,7 +268,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(session), message, now) {
         return Err(Full);
     }
-    count_answer(session, message);
+    count_answer(session, message, now);
     let has_groups = subs.iter().any(|sub| sub.queue().is_some());
     let turn = session.pulls().filter(|_| has_groups).map_or(0, |pulls| pulls.lock().next_turn());
     Ok(batch.deliver_to_each(&subs, turn, message))
@@ -281,12 +281,12 @@ fn moved_pulls<'p>(session: &'p SessionHandle, message: &Message<'_>) -> Option<
 }
 
 /// Counts an answer against the pulls of its inbox.
-fn count_answer(session: &SessionHandle, message: &Message<'_>) {
+fn count_answer(session: &SessionHandle, message: &Message<'_>, now: Time) {
     let Some(pulls) = session.pulls() else { return };
     let inbox = message.destination.raw().as_str();
     if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
         let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();
-        pulls.lock().served(inbox, message.sender.origin(), bytes as u64);
+        pulls.lock().served(inbox, message.sender.origin(), bytes as u64, now);
         message.tenant.ingress().note_delivery();
     } else if let Some(Status::Ended(unfilled)) = Status::parse(message.headers) {
         pulls.lock().ended(inbox, unfilled);

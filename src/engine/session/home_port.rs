@@ -20,7 +20,7 @@ use glocal_core::delivery::replies::Address;
 use glocal_core::home::{HomeGroup, may_be_stored, push_group, subject_takes};
 use glocal_core::limits::{
     GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
-    HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, WORK_KEPT, WORK_PUBLISH,
+    HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, TRANSIT_WAIT_MS_MAX, WORK_KEPT, WORK_PUBLISH,
 };
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -383,7 +383,9 @@ impl Port {
                 batch.work.add(WORK_PUBLISH);
                 let lost = match self.try_send(shared, &answer, now, batch) {
                     Ok(lost) => lost,
-                    Err(Full) if now >= until => Some(DropReason::Congested),
+                    Err(Full) if now >= until && !self.may_wait_longer(shared, &answer, until, now) => {
+                        Some(DropReason::Congested)
+                    }
                     Err(Full) => {
                         outbox.push_front((until, answer));
                         break;
@@ -398,6 +400,13 @@ impl Port {
                 self.report_congestion(origin);
             }
         }
+    }
+
+    /// Returns true if a response that was due at `until` waits only for a slow path.
+    fn may_wait_longer(&self, shared: &Shared, answer: &Response, until: Time, now: Time) -> bool {
+        // Consumers stop while their deliveries wait. Other responses keep coming, so they need a time limit.
+        let has_time_left = answer.is_delivery || now < until.plus_millis(TRANSIT_WAIT_MS_MAX);
+        has_time_left && shared.transit.is_delayed(self.tenant.key(), answer.to.origin, now)
     }
 
     /// Returns the events since the last call.

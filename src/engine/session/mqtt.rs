@@ -44,6 +44,7 @@ mod attachment;
 mod away;
 mod connect;
 mod end;
+mod extension;
 mod farewell;
 mod input;
 mod message;

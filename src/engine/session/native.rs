@@ -21,8 +21,8 @@ use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_wire::FrameError;
 use glocal_wire::control::{
-    Ack, Control, Denied, Error, FEATURE_UNREACHED, Goodbye, Hello, NoResponders, PROTOCOL_VERSION, Ping, Pong,
-    Subscribe, Welcome, clip,
+    Ack, Control, Denied, Error, FEATURE_TRANSIT, FEATURE_UNREACHED, Goodbye, Hello, NoResponders, PONG_IN_TRANSIT,
+    PONG_SENDING, PROTOCOL_VERSION, Ping, Pong, Subscribe, Welcome, clip,
 };
 use glocal_wire::data::{DataFrame, DataKind, PlainPublish};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
@@ -32,7 +32,7 @@ use crate::message::Body;
 use crate::message::encoder::append;
 use crate::session::client::{Client, Identity, Outgoing, Published, Unpublished};
 use crate::session::machine::{CloseReason, Machine};
-use crate::shared::Shared;
+use crate::shared::{Shared, transit};
 
 pub use crate::session::client::Effects;
 
@@ -75,6 +75,10 @@ pub struct NativeSession {
     inbox_prefix: String,
     admission: Option<Arc<Admission>>,
     client: Option<Client>,
+    /// True if the client has asked for reports of delays.
+    wants_transit: bool,
+    /// Time of the next report, while the client's input is blocked or incomplete.
+    reports_input_at: Option<Time>,
 }
 
 impl NativeSession {
@@ -83,7 +87,14 @@ impl NativeSession {
     #[must_use]
     pub fn new(shared: Arc<Shared>, principal: Arc<Principal>, random: u64, remote: Option<SocketAddr>) -> Self {
         let identity = Identity::new(shared, principal, remote);
-        Self { inbox_prefix: identity.inbox_prefix(random), identity, admission: None, client: None }
+        Self {
+            inbox_prefix: identity.inbox_prefix(random),
+            identity,
+            admission: None,
+            client: None,
+            wants_transit: false,
+            reports_input_at: None,
+        }
     }
 
     /// Makes this the session of an HTTP connection. Its rate limits grant or refuse whole requests, whose beginnings the
@@ -115,6 +126,10 @@ impl Machine for NativeSession {
         let used = self.take(buffer, now, effects);
         if let Some(client) = &mut self.client {
             client.finish_input(effects);
+        }
+        if self.wants_transit {
+            let is_unfinished = used.as_ref().is_ok_and(|used| *used < buffer.len());
+            self.report_input(is_unfinished, now, effects);
         }
         used
     }
@@ -221,6 +236,28 @@ impl NativeSession {
         client.offer_plain(&self.identity, class, name, body, now, effects).then_some(frame_bytes)
     }
 
+    /// Tells a client that its input is still being read. Its pings wait behind that input, so it cannot ask.
+    fn report_input(&mut self, is_unfinished: bool, now: Time, effects: &mut Effects) {
+        if !is_unfinished {
+            self.reports_input_at = None;
+            return;
+        }
+        if self.reports_input_at.take_if(|time| *time <= now).is_some() {
+            append(&mut effects.replies, &Pong { token: PONG_IN_TRANSIT }.into());
+        }
+        self.reports_input_at.get_or_insert(now.plus_millis(transit::REPEAT_MS));
+    }
+
+    /// Tells a client that messages for which it may be waiting are delayed between brokers.
+    fn report_transit(&self, now: Time, effects: &mut Effects) {
+        let Some(client) = self.client.as_ref().filter(|_| self.wants_transit) else { return };
+        if client.has_delayed_store(&self.identity, now, effects) {
+            append(&mut effects.replies, &Pong { token: PONG_IN_TRANSIT }.into());
+        } else if self.identity.shared.transit.has_outbound(client.tenant().key(), now) {
+            append(&mut effects.replies, &Pong { token: PONG_SENDING }.into());
+        }
+    }
+
     fn refuse_oversize(&mut self, error: &FrameError, now: Time, effects: &mut Effects) {
         let FrameError::PayloadTooLarge { seq, .. } = error else { return };
         if let (Some(client), Some(tenant)) = (&self.client, self.identity.tenant()) {
@@ -256,6 +293,7 @@ impl NativeSession {
             (Control::Ping(ping), Some(client)) => {
                 effects.batch.work.add(WORK_PING);
                 client.tell_missed(effects);
+                self.report_transit(now, effects);
                 append(&mut effects.replies, &Pong { token: ping.token }.into());
             }
             (Control::Pong(_), Some(_)) => {}
@@ -275,8 +313,9 @@ impl NativeSession {
             client.admit_by(admission);
             client.handle().mark_http();
         }
-        let features = hello.features & FEATURE_UNREACHED;
-        if let Some(session) = self.handle().filter(|_| features != 0) {
+        let features = hello.features & (FEATURE_UNREACHED | FEATURE_TRANSIT);
+        self.wants_transit = features & FEATURE_TRANSIT != 0;
+        if let Some(session) = self.handle().filter(|_| features & FEATURE_UNREACHED != 0) {
             session.tell_of_cuts();
         }
         let shared = &self.identity.shared;

@@ -20,7 +20,8 @@ use std::sync::Arc;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{END_PREFIX, PULL_PREFIX};
 use glocal_core::limits::{
-    PULL_OVERDUE_MS, PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS, WORK_TABLE_NODE,
+    PULL_OVERDUE_MS, PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS,
+    TRANSIT_WAIT_MS_MAX, WORK_TABLE_NODE,
 };
 use glocal_core::name::{Class, Destination, RawName, SiteName};
 use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
@@ -167,7 +168,7 @@ impl Puller {
         }
         let era = self.stores.get(&expected.site).and_then(StoreContact::era_in_reach);
         let is_lost = era.is_some() && expected.era != era;
-        let is_overdue = expected.overdue_at.is_some_and(|time| time <= now);
+        let is_overdue = self.is_overdue(expected, now);
         // A review visits all inboxes, so it must not follow each single expiry.
         let next_review = now.plus_millis(PULL_REVIEW_MS_MIN);
         if !is_lost && !is_overdue {
@@ -186,6 +187,14 @@ impl Puller {
         if let Some(body) = repeated {
             self.repeat(inbox, &Expected { era, ..expected.clone() }, &body, now, batch);
         }
+    }
+
+    /// Returns true if the store should have ended the pulls, and its response is not merely delayed.
+    fn is_overdue(&self, expected: &Expected, now: Time) -> bool {
+        let Some(overdue_at) = expected.overdue_at.filter(|time| *time <= now) else { return false };
+        let broker = self.stores.get(&expected.site).and_then(StoreContact::broker);
+        let is_delayed = broker.is_some_and(|broker| self.shared.transit.is_delayed(self.tenant.key(), broker, now));
+        !is_delayed || now >= overdue_at.plus_millis(TRANSIT_WAIT_MS_MAX)
     }
 
     /// Forgets the pulls of an inbox, here and at the home.

@@ -44,7 +44,8 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
     }
 
     let sent = send_all(&call, publishes).await;
-    let mut patience = call.timeout;
+    // A patient publish has a deadline of its own, which the earlier responses extend.
+    let mut patience = if call.streams.is_patient() { DAY } else { call.timeout };
     let mut answers = Vec::with_capacity(sent.len());
     for storing in sent {
         let answer = async { timeout(patience, storing?.confirmed()).await.map_err(|_| RequestError::Timeout)? }.await;
@@ -122,7 +123,7 @@ fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
 
 /// Sends the messages in order, so that they can share a commit.
 async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, StreamError>> {
-    let streams = call.streams.with_timeout(DAY);
+    let streams = if call.streams.is_patient() { call.streams.clone() } else { call.streams.with_timeout(DAY) };
     let mut sent: Vec<Result<Storing, StreamError>> = Vec::with_capacity(publishes.len());
     for publish in publishes {
         let storing = match sent.last() {

@@ -7,13 +7,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
 use serde_json::json;
-use tokio::time::timeout;
 
 use super::ObjectStore;
 use crate::buckets::BucketError;
-use crate::buckets::retry::{RetryBudget, without_deadline};
+use crate::buckets::retry::RetryBudget;
 use crate::error::{RequestError, StreamError};
 use crate::message::Publish;
 use crate::request::token;
@@ -103,7 +103,13 @@ impl Chunks {
     /// Sends all chunks, and waits until at most `left` are unconfirmed.
     async fn settle(&mut self, left: usize) -> Result<(), BucketError> {
         let mut budget = RetryBudget::of(&self.store.bucket.streams);
+        let mut confirmed = self.confirmed;
         while let Err(error) = self.advance(left).await {
+            if self.confirmed > confirmed {
+                // Progress has ended the previous outage.
+                confirmed = self.confirmed;
+                budget = RetryBudget::of(&self.store.bucket.streams);
+            }
             self.is_in_doubt = true;
             self.was_in_doubt = true;
             budget.outlast(error).await?;
@@ -116,13 +122,16 @@ impl Chunks {
             self.delete_unconfirmed().await?;
             self.is_in_doubt = false;
         }
-        let streams = without_deadline(&self.store.bucket.streams);
+        let streams = self.store.bucket.streams.patient();
         while let Some(chunk) = self.unconfirmed.get(self.answers.len()) {
             let publish = Publish::new(self.store.chunk_subject(&self.id), chunk.clone());
             self.answers.push_back(streams.send(publish).await?);
         }
-        while self.unconfirmed.len() > left {
-            let seq = self.next_answer().await?;
+        while !self.unconfirmed.is_empty() {
+            // Responses that have arrived are taken at once, so that a refusal stops a slow upload early.
+            let must_wait = self.unconfirmed.len() > left;
+            let answer = if must_wait { Some(self.next_answer().await) } else { self.next_answer().now_or_never() };
+            let Some(seq) = answer.transpose()? else { break };
             if seq <= self.last_seq {
                 return Err(StreamError::Malformed.into());
             }
@@ -136,11 +145,13 @@ impl Chunks {
     /// Waits for the answer to the oldest chunk in flight, and returns its sequence.
     async fn next_answer(&mut self) -> Result<u64, StreamError> {
         let storing = self.answers.front_mut().ok_or(StreamError::Malformed)?;
-        let Ok(answer) = timeout(self.store.bucket.streams.timeout, storing.answer()).await else {
+        storing.renew(self.store.bucket.streams.timeout);
+        let answer = storing.answer().await;
+        if answer == Err(RequestError::Timeout.into()) {
             // The later chunks have waited as long.
             self.answers.clear();
             return Err(RequestError::Timeout.into());
-        };
+        }
         self.answers.pop_front();
         Ok(answer?.seq)
     }

@@ -10,7 +10,7 @@ use glocal_wire::control::{Control, Routed};
 
 use super::{BridgeFault, Incoming, Lane, Turn};
 use crate::deliver::routed::{Ends, RoutedControl, is_urgent, pass_on};
-use crate::deliver::{loss_report, reliable};
+use crate::deliver::{loss_report, reliable, transit};
 use crate::driver::Command;
 
 impl Lane {
@@ -47,6 +47,10 @@ impl Lane {
             return Ok(());
         }
         match Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX) {
+            Ok(Some(control)) if control == transit::notice() => {
+                shared.transit.note_inbound(tenant.key(), origin, now);
+                Ok(())
+            }
             Ok(Some(control)) if !matches!(control, Control::Routed(_)) => {
                 // Reports about this broker's own messages do not concern the control half.
                 let batch = &mut arrivals.batch;

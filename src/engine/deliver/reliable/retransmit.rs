@@ -52,6 +52,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
             is_behind |= retransmitter.admit_deferred(flow);
             is_behind |= !flow.orphans.lock().is_empty();
             retransmitter.wake_kept(flow);
+            crate::deliver::transit::review(shared, tenant, flow, now);
             if flow.budget.take_short() {
                 // Room released by other flows of the tenant does not wake these sessions.
                 flow.wake();

@@ -2,12 +2,14 @@
 //!
 //! The steps run for each message, so they are inlined into [`Client::publish`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, WORK_PUBLISH};
+use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, WORK_PUBLISH, WORK_TABLE_NODE};
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::policy::Rule;
 use glocal_core::tenant::Tenant;
@@ -46,6 +48,8 @@ pub(super) struct Publishes {
     pub(super) pending_notices: Option<Box<PendingNotices>>,
     /// Made for the first request under a grant.
     caller: Option<Box<Caller>>,
+    /// Other brokers whose stores have got messages of this session.
+    stores: BTreeSet<BrokerIndex>,
 }
 
 /// One attempt to publish a permitted message.
@@ -61,6 +65,13 @@ struct Attempt<'a, 'm> {
 }
 
 impl Client {
+    /// Returns true if messages to or from a store that this session has used are delayed.
+    pub(crate) fn has_delayed_store(&self, identity: &Identity, now: Time, effects: &mut Effects) -> bool {
+        let stores = &self.publishes.stores;
+        effects.batch.work.add_many(stores.len(), WORK_TABLE_NODE);
+        stores.iter().any(|store| identity.shared.transit.is_delayed(self.tenant().key(), *store, now))
+    }
+
     /// Asks policy for a publish and, if it is permitted, collects its copies in `effects`. If `announces` is true, the
     /// session's first publish in a tenant waits until this broker knows the interest of other brokers in that tenant.
     ///
@@ -144,6 +155,7 @@ impl Publishes {
             announced_last: None,
             pending_notices: None,
             caller: None,
+            stores: BTreeSet::new(),
         }
     }
 
@@ -214,6 +226,9 @@ impl Publishes {
         self.accepted.add(&resolution.tenant, resolution.class, outgoing.payload.len(), reached.wanted);
         if !is_counted {
             self.accepted.exempt(outgoing.payload);
+        }
+        if let Some(store) = resolution.home.as_ref().filter(|store| store.broker != identity.shared.own) {
+            self.stores.insert(store.broker);
         }
         resolution.note_withheld(now);
         if let Some(missed) = reached.missed {

@@ -30,6 +30,7 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
+use super::extension::Extension;
 use super::terms::Terms;
 use crate::message::queued::Copies;
 use crate::session::client::Published;
@@ -59,6 +60,7 @@ pub(super) struct Answers {
     has_refused: bool,
     /// Packet ids of QoS 2 that a refusal has freed since the last `take_freed`.
     freed: Vec<u16>,
+    extension: Extension,
 }
 
 /// Publish of QoS 1 or 2, as its client has sent it.
@@ -289,6 +291,7 @@ impl Answers {
 
     /// Records that a store has committed a message, or has no stream for it.
     pub(super) fn on_stored(&mut self, number: u64, is_committed: bool) {
+        self.extension.note_response();
         if let Some(pending) =
             self.find(number).filter(|pending| !matches!(pending.store, Store::Committed | Store::None))
         {
@@ -311,11 +314,12 @@ impl Answers {
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
         }
-        (first.awaits_store() || self.is_ending()).then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX))
+        (first.awaits_store() || self.is_ending())
+            .then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX).max(self.extension.until))
     }
 
     /// Ends a wait of the first publish that has lasted too long. Returns true if it was the one for its retaining.
-    pub(super) fn expire(&mut self, now: Time) -> bool {
+    pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> bool {
         if self.pending.front().and_then(Pending::patient_until).is_some_and(|time| time <= now) {
             self.end_short_waits(now);
         }
@@ -324,6 +328,9 @@ impl Answers {
         if first.awaits_retaining {
             first.awaits_retaining = false;
             return true;
+        }
+        if first.store == Store::Awaited && is_home_delayed() && self.extension.grant(now) {
+            return false;
         }
         first.is_overdue = true;
         let text = "the stream has not answered in time, and may or may not have the message".to_owned();

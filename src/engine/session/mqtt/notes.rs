@@ -13,6 +13,7 @@ use glocal_wire::mqtt::{Code, Version};
 use super::end::{MqttEnd, Refusal};
 use super::state::{Phase, State};
 use super::verdict::{Verdict, unretained};
+use crate::deliver::transit;
 use crate::message::asked::{Asked, WILL_NUMBER};
 use crate::session::client::Effects;
 use crate::shared::devices::Claim;
@@ -22,7 +23,8 @@ impl State {
     pub(super) fn settle(&mut self, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         self.take_notes(now, effects);
         self.tend_store(now, effects);
-        if self.answers.expire(now) {
+        let is_home_delayed = || transit::is_home_delayed(&self.identity.shared, self.client.tenant(), now);
+        if self.answers.expire(now, is_home_delayed) {
             self.count_not_retained(1);
         }
         self.follow_disconnect();

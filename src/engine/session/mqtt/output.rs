@@ -20,6 +20,7 @@ use glocal_wire::nats::header_value;
 use super::end::MqttEnd;
 use super::outbox::Arrival;
 use super::state::{Phase, State};
+use crate::deliver::transit;
 use crate::message::asked::Asked;
 use crate::message::record::{Record, Retain};
 use crate::session::client::{Effects, Identity};
@@ -262,7 +263,8 @@ impl State {
 
     /// Asks the home for the next retained messages. A subscription that is not answered yet may still be refused.
     fn ask_for_page(&mut self, now: Time, effects: &mut Effects) {
-        if let silent @ 1.. = self.reading.expire(now) {
+        let is_home_delayed = || transit::is_home_delayed(&self.identity.shared, self.client.tenant(), now);
+        if let silent @ 1.. = self.reading.expire(now, is_home_delayed) {
             self.count_not_retained(silent);
         }
         while self.deferred.is_none()

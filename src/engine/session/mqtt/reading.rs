@@ -20,6 +20,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
 
+use super::extension::Extension;
 use crate::message::record::{Record, Tag};
 
 /// Subscription that gets retained messages.
@@ -92,6 +93,7 @@ pub(super) struct Reading {
     resumes_at: Option<Time>,
     /// Time by which the home must send its next answer.
     gives_up_at: Time,
+    extension: Extension,
     /// Number of the last request.
     last_number: u64,
     /// Hashes of the names of live messages with the retain flag, each with the time of its last one.
@@ -128,9 +130,13 @@ impl Reading {
     }
 
     /// Ends the waits whose time has come. Returns the number of jobs that were given up.
-    pub(super) fn expire(&mut self, now: Time) -> usize {
+    pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> usize {
         self.resumes_at.take_if(|time| *time <= now);
         if self.asked.is_empty() || now < self.gives_up_at {
+            return 0;
+        }
+        if is_home_delayed() && self.extension.grant(now) {
+            self.gives_up_at = self.extension.until;
             return 0;
         }
         let silent = std::mem::take(&mut self.asked);
@@ -216,6 +222,7 @@ impl Reading {
     fn take_answered(&mut self, number: u64, bytes: usize, now: Time) -> Option<Job> {
         let job = self.asked.remove(&number)?;
         self.expected_bytes = bytes.max(self.expected_bytes - self.expected_bytes / 8);
+        self.extension.note_response();
         self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
         Some(job)
     }

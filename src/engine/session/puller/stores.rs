@@ -36,6 +36,11 @@ pub(super) struct StoreContact {
 }
 
 impl StoreContact {
+    /// Returns the broker of the store, if it is reachable.
+    pub(super) fn broker(&self) -> Option<BrokerIndex> {
+        self.reach.map(|reach| reach.broker)
+    }
+
     /// Returns the number of the connection, if there is one.
     pub(super) fn era_in_reach(&self) -> Option<u64> {
         self.reach.map(|_| self.era)

@@ -85,6 +85,8 @@ pub(in crate::keeper) struct Run {
     pub(in crate::keeper) answered_at: Option<Time>,
     /// Time at which the request is repeated if no message comes.
     pub(in crate::keeper) repeats_at: Time,
+    /// Time of the last request.
+    asked_at: Time,
     pub(in crate::keeper) assembly: Assembly,
     /// Batches from the first packed one on. They follow `batches`.
     arrivals: VecDeque<arrivals::Arrival>,

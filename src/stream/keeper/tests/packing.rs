@@ -4,7 +4,7 @@ use glocal_core::limits::{COPY_IDLE_MS, COPY_PART_BYTES};
 
 use super::copier::Copier;
 use super::devices::{Devices, Packet};
-use super::stores::{HOME, PLANT, Stores, origin, site};
+use super::stores::{HOME, PLANT, Stores, ThinLink, origin, site};
 use super::*;
 use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
 
@@ -120,6 +120,24 @@ fn a_message_that_takes_minutes_crosses_once_and_its_copy_says_copying() {
     assert_eq!(states, ["unreachable", "copying", "current"]);
     assert!(stores.stored(HOME, "R")[0].1.payload == payload);
     assert!(stores.carried_bytes < 410_000, "{}", stores.carried_bytes);
+}
+
+#[test]
+fn a_backlog_crosses_once_although_each_batch_takes_a_minute() {
+    for kbit_per_s in [8, 14] {
+        let mut stores = copying();
+        switch(&mut stores, [false, false]);
+        stores.pass(2 * COPY_IDLE_MS);
+        stores.thin = Some(ThinLink::with_kbit_per_s(kbit_per_s));
+        stores.carried_bytes = 0;
+        for _ in 0..2 {
+            let answers = stores.homes[PLANT].send("r", "", &"x".repeat(120_000));
+            stores.carry(PLANT, answers);
+        }
+        stores.pass(250_000 * 8 / kbit_per_s as u64);
+        assert_eq!(stores.stored(HOME, "R").len(), 2, "{kbit_per_s} kbit/s");
+        assert!(stores.carried_bytes < 250_000, "{} bytes at {kbit_per_s} kbit/s", stores.carried_bytes);
+    }
 }
 
 #[test]

@@ -86,20 +86,30 @@ impl Rights for Peer {
     }
 }
 
-/// Link with 48 kbit/s.
-#[derive(Default)]
+/// Slow link, by default with 48 kbit/s.
 pub(super) struct ThinLink {
+    bytes_per_tick: usize,
     /// Messages with their receivers.
     queue: VecDeque<(usize, Answer)>,
     /// Number of bytes of the first message that have crossed.
     crossed_bytes: usize,
 }
 
+impl Default for ThinLink {
+    fn default() -> Self {
+        Self::with_kbit_per_s(48)
+    }
+}
+
 impl ThinLink {
+    pub(super) const fn with_kbit_per_s(rate: usize) -> Self {
+        Self { bytes_per_tick: rate * 10 / 8, queue: VecDeque::new(), crossed_bytes: 0 }
+    }
+
     /// Lets 10 ms pass. Returns the message that arrives.
     fn tick(&mut self) -> Option<(usize, Answer)> {
         let (_, first) = self.queue.front()?;
-        self.crossed_bytes += 60;
+        self.crossed_bytes += self.bytes_per_tick;
         if self.crossed_bytes < first.payload.len() {
             return None;
         }

@@ -250,3 +250,19 @@ fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     line.pass(MQTT_TAKEOVER_MS_MAX + LINK_COST_MICROS / 1000);
     assert_eq!(line.got(&mut late), ["CONNACK 00 00"]);
 }
+
+#[test]
+fn a_stored_publish_is_not_refused_while_it_crosses_a_slow_path() {
+    let (mut line, mut home) = Line::homed();
+    let mut device = line.device(A, V5, &[]);
+    device.publish(&mut line.nodes[A], "other=0", 0, 0);
+    line.carry();
+    device.publish(&mut line.nodes[A], &format!("x/y={}", "x".repeat(1_000_000)), 1, 1);
+    for _ in 0..MQTT_COMMIT_MS_MAX / 1000 + 5 {
+        line.crawl();
+    }
+    assert_eq!(line.got(&mut device), NONE);
+    let request = line.request_at(B);
+    line.answer(B, &mut home, request, STORED);
+    assert_eq!(line.got(&mut device), ["PUBACK #1"]);
+}

@@ -2,6 +2,7 @@
 
 use glocal_core::deny::Deny;
 use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_REPEAT_MS, SESSION_LANE_BYTES_MAX};
+use glocal_wire::control::{FEATURE_TRANSIT, Hello, PONG_IN_TRANSIT, Ping};
 
 use super::home::{LARGE, PULL};
 use super::*;
@@ -44,6 +45,19 @@ impl Line {
     fn nats_text(&mut self, client: &mut Client<crate::session::nats::NatsSession>, now: Time) -> String {
         client.feed_at(&mut self.nodes[A], b"", now).unwrap();
         String::from_utf8(client.read_bytes()).unwrap()
+    }
+
+    /// Lets a second pass, in which each bridge carries one slice.
+    pub(super) fn crawl(&mut self) {
+        self.now = self.now.plus_millis(1000);
+        for node in &self.nodes {
+            let mut batch = Batch::default();
+            tick(&node.shared, self.now, &mut batch);
+            flush(&mut batch, &node.shared, self.now);
+        }
+        for way in 0..self.ways.len() {
+            self.carry_bytes(way, 1000);
+        }
     }
 
     pub(super) fn cut_region_a(&mut self) {
@@ -113,6 +127,37 @@ fn a_pull_that_the_home_does_not_end_is_ended_after_its_expiry() {
     let mut alice = line.nats_puller(r#"{"batch":3,"expires":1000000000}"#);
     assert_eq!(line.nats_text(&mut alice, NOW.plus_millis(PULL_OVERDUE_MS + 999)), "");
     assert!(line.nats_text(&mut alice, NOW.plus_millis(PULL_OVERDUE_MS + 2000)).contains("Messages: 3\r\n"));
+}
+
+#[test]
+fn each_delivery_postpones_the_end_of_a_pull() {
+    let (mut line, mut port) = Line::homed();
+    let mut alice = line.nats_puller(r#"{"batch":9,"no_wait":true}"#);
+    let to = line.requests().remove(0).reply.unwrap();
+    for _ in 0..5 {
+        line.pass(PULL_OVERDUE_MS - 1);
+        assert!(!line.nats_text(&mut alice, line.now).contains("408"));
+        line.deliver(&mut port, &to, b"job");
+        line.carry();
+    }
+    assert!(line.nats_text(&mut alice, line.now.plus_millis(PULL_OVERDUE_MS)).contains("Messages: 4\r\n"));
+}
+
+#[test]
+fn a_pull_and_its_deliveries_wait_for_a_slow_path_but_not_for_a_dead_home() {
+    let (mut line, mut port) = Line::homed();
+    let mut alice = line.nats_puller(r#"{"batch":9,"no_wait":true}"#);
+    let to = line.requests().remove(0).reply.unwrap();
+    (0..3).for_each(|_| line.deliver(&mut port, &to, vec![b'x'; 1_000_000].leak()));
+    for _ in 0..40 {
+        line.crawl();
+        line.at_home(|shared, batch| port.retry(shared, line.now, batch));
+        assert!(!line.nats_text(&mut alice, line.now).contains("408"));
+    }
+    assert!(port.is_waiting());
+    assert_eq!(line.drops(B, Class::Bulk, DropReason::Congested), 0);
+    let later = line.now.plus_millis(crate::shared::transit::INBOUND_MS + 1000);
+    assert!(line.nats_text(&mut alice, later).contains("408"));
 }
 
 #[test]
@@ -262,4 +307,28 @@ fn requests_of_a_client_that_refuses_unknown_keys_say_so() {
         line.carry();
         assert_eq!(line.requests()[0].headers, expected);
     }
+}
+
+#[test]
+fn a_native_client_learns_that_a_large_response_is_in_transit() {
+    let (mut line, mut port) = Line::homed();
+    let mut alice = line.nodes[A].connect("tenantA", "alice", glocal_core::access::identity::Role::Tenant);
+    let hello =
+        Hello { versions: vec![1], features: FEATURE_TRANSIT, client: String::new(), default_class: 0, echo: true };
+    line.say(A, &mut alice, hello.into());
+    line.say(A, &mut alice, subscribe(1, "_INBOX.a"));
+    line.is_unanswered(A, &mut alice, "$JS.API.STREAM.MSG.GET.S");
+    let mut is_told = |line: &mut Line| {
+        alice.feed_at(&mut line.nodes[A], &encode(&Ping { token: 0 }.into()), line.now).unwrap();
+        alice.read().iter().any(|got| matches!(got, Got::Control(Control::Pong(pong)) if pong.token == PONG_IN_TRANSIT))
+    };
+    (0..5).for_each(|_| line.crawl());
+    assert!(!is_told(&mut line), "the home has the request, and has sent nothing");
+
+    let to = line.requests().remove(0).reply.unwrap();
+    let payload = vec![b'x'; 1_000_000].into();
+    let response = Response { to, shown: None, reply: String::new(), headers: "".into(), payload, is_delivery: false };
+    line.at_home(|shared, batch| port.send(shared, response, line.now, batch));
+    (0..30).for_each(|_| line.crawl());
+    assert!(is_told(&mut line));
 }

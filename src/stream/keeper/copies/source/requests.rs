@@ -7,8 +7,8 @@ use bytes::Bytes;
 use glocal_core::backoff::Backoff;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, METERED_REFUSAL_MS_MAX,
-    STREAM_RETRY_MS,
+    COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, COPY_RUN_MS,
+    METERED_REFUSAL_MS_MAX, STREAM_RETRY_MS, TRANSIT_WAIT_MS_MAX,
 };
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::SiteName;
@@ -26,6 +26,8 @@ use crate::protocol::{Assembly, Reply, Request, Start, Want};
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
+/// The same while a backlog or the rest of a batch is expected, in milliseconds: one part at 3 kbit/s.
+const BUSY_SILENCE_MS: u64 = 45_000;
 /// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot commit, any number.
 const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 
@@ -248,6 +250,10 @@ impl Copies<'_> {
         run.has_news = false;
         run.answered_at = Some(now);
         run.repeats_at = now.plus_millis(SILENCE_MS);
+        if run.assembly.bytes() > 0 {
+            // The origin ends a run without requests, and would send the later batches again.
+            run.repeats_at = run.repeats_at.min(run.asked_at.plus_millis(COPY_RUN_MS / 3));
+        }
         let clock_ns = run.clock_ns.take();
         if run.refusal.is_none() {
             source.heard_at = Some(now);
@@ -297,6 +303,7 @@ impl Copies<'_> {
         let Parts { sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;
         let store = source.store(sites).to_owned();
+        let has_backlog = source.lag > 0;
         let Some(run) = source.run_mut() else { return Ok(()) };
         if std::mem::take(&mut run.is_resting) {
             // The origin has owed no answer until now.
@@ -305,10 +312,15 @@ impl Copies<'_> {
             return self.send_request(id, Want::Messages);
         }
         let silent_ms = now.micros_since(run.answered_at.unwrap_or(run.began)) / 1000;
-        run.repeats_at = now.plus_millis(silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS));
-        if silent_ms >= SILENCE_MS {
-            // The rest of a batch in parts does not come any more.
+        let is_busy = run.assembly.bytes() > 0 || (has_backlog && run.has_followed);
+        let pause_ms = if is_busy { SILENCE_MS } else { silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS) };
+        run.repeats_at = now.plus_millis(pause_ms);
+        if silent_ms >= TRANSIT_WAIT_MS_MAX {
+            // The mesh has given up the remaining parts by now.
             run.assembly = Assembly::default();
+        }
+        let silent_ms_max = if is_busy { BUSY_SILENCE_MS } else { SILENCE_MS };
+        if silent_ms >= silent_ms_max {
             let error = ApiError::new(ErrorKind::Unavailable, format!("'{store}' does not answer"));
             source.fault = Some(Fault { state: CopyState::Unreachable, error });
             sources.recount(id);
@@ -319,6 +331,10 @@ impl Copies<'_> {
     /// Sends a request after the next commit, so that it never confirms a message that is not stored.
     pub(super) fn send_request(&mut self, id: SourceId, want: Want) -> Result<(), ApiError> {
         let request = self.request_of(id, want)?;
+        let now = self.now();
+        if let Some(run) = self.sources_mut().source_mut(id)?.run_mut() {
+            run.asked_at = now;
+        }
         self.ask_origin(id, &request)
     }
 

@@ -1,0 +1,75 @@
+//! Congestion window for a series of large publishes.
+//!
+//! A broker refuses a publish as `congested` if it finds no capacity for 5 s, and on a slow path one large message takes
+//! longer to leave. So a transfer starts with no more than a broker always admits, and sends more only while the
+//! acknowledgements are prompt.
+
+use std::time::Duration;
+
+/// Smallest payload that the window counts, in bytes. Smaller ones leave a full broker in time at 13 kbit/s.
+pub(crate) const PACED_BYTES_MIN: usize = 2 * 1024;
+/// First and smallest window, in bytes. With their envelopes, these messages fit the 256 KiB that a broker admits.
+const WINDOW_BYTES_MIN: usize = 192 * 1024;
+/// Smallest window for stored messages in `bulk`, of which a broker admits more: three chunks of an object.
+const BULK_WINDOW_BYTES_MIN: usize = 384 * 1024;
+/// Time for an acknowledgement above which the window shrinks.
+const PROMPT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Window {
+    /// Size above the smallest window.
+    grown_bytes: usize,
+    used_bytes: usize,
+    /// True if nothing has moved for a while. The window then admits everything, so that the broker reports the cause.
+    pub(crate) is_stalled: bool,
+}
+
+impl Window {
+    pub(crate) const fn admits(&self, bytes: usize, is_bulk: bool) -> bool {
+        let bytes_min = if is_bulk { BULK_WINDOW_BYTES_MIN } else { WINDOW_BYTES_MIN };
+        self.used_bytes == 0 || self.is_stalled || self.used_bytes + bytes <= bytes_min + self.grown_bytes
+    }
+
+    pub(crate) const fn send(&mut self, bytes: usize) {
+        self.used_bytes += bytes;
+    }
+
+    pub(crate) fn acknowledge(&mut self, bytes: usize, round_trip: Duration) {
+        // A window that is hardly used says nothing about the path.
+        let is_used = 4 * self.used_bytes >= self.grown_bytes;
+        self.used_bytes = self.used_bytes.saturating_sub(bytes);
+        self.is_stalled = false;
+        if round_trip > PROMPT {
+            self.grown_bytes = self.grown_bytes.saturating_sub(bytes);
+        } else if is_used {
+            self.grown_bytes += bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHUNK: usize = 128 * 1024;
+
+    /// Keeps the window full for 20 acknowledgements, and returns the number of chunks in flight.
+    fn run(window: &mut Window, round_trip: Duration) -> usize {
+        for _ in 0..20 {
+            while window.admits(CHUNK, true) {
+                window.send(CHUNK);
+            }
+            window.acknowledge(CHUNK, round_trip);
+        }
+        window.used_bytes / CHUNK + 1
+    }
+
+    #[test]
+    fn the_window_follows_the_speed_of_the_path() {
+        let mut window = Window::default();
+        assert!(window.admits(8 * CHUNK, false), "one message of any size");
+        assert_eq!(run(&mut window, 15 * PROMPT), 3);
+        assert_eq!(run(&mut window, PROMPT / 10), 22);
+        assert_eq!(run(&mut window, 15 * PROMPT), 4);
+    }
+}
