@@ -58,7 +58,8 @@ pub(crate) fn run(args: Remote<Args>) -> anyhow::Result<ExitCode> {
 }
 
 async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
-    let server = args.server.server(home.timeout)?;
+    let mut server = args.server.server(home.timeout)?;
+    server.is_patient = home.streams.is_patient();
     // Each 'glocal join' changes the current context, so the operator may have another tenant in mind.
     if !home.json {
         note(&format!("target: the tenant {}", home.client.whoami().tenant));

@@ -44,6 +44,8 @@ pub struct Server {
     pub message_bytes_max: Option<u64>,
     /// Longest wait for a connection or an answer.
     pub timeout: Duration,
+    /// True if `timeout` starts again while a large response keeps arriving.
+    pub is_patient: bool,
 }
 
 impl Server {
@@ -65,7 +67,16 @@ impl Server {
         };
         let (host, port) = split_port(place.trim_end_matches('/')).ok_or(SetupError::Address)?;
         let tls = Tls { is_required, ..Tls::default() };
-        Ok(Self { host: host.to_owned(), port, login, tls, domain: None, message_bytes_max: None, timeout })
+        Ok(Self {
+            host: host.to_owned(),
+            port,
+            login,
+            tls,
+            domain: None,
+            message_bytes_max: None,
+            timeout,
+            is_patient: false,
+        })
     }
 }
 

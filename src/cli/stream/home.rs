@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use glocal_client::{Client, ErrorKind, PublishError, RequestError, StreamError, StreamInfo, Streams, SubscribeError};
+use glocal_core::deny::Deny;
 use glocal_core::name::SiteName;
 use serde_json::Value;
 
@@ -307,6 +308,9 @@ impl Home {
 /// Returns the next step after an error of the own tenant's store, where there is one.
 pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
     match error {
+        StreamError::Request(RequestError::Denied(denied)) if denied.code == Deny::Congested.code() => {
+            Some("try again later; 'glocal status' shows the operator which edge or subscriber is slow")
+        }
         StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. } => {
             advice_for(ErrorKind::NotPermitted)
         }

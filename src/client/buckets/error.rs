@@ -1,5 +1,6 @@
 //! Errors of operations on key-value and object buckets.
 
+use glocal_core::deny::Deny;
 use glocal_core::jetstream::ErrorKind;
 
 use crate::error::{RequestError, StreamError};
@@ -94,6 +95,7 @@ impl BucketError {
     /// Returns true if the same request may succeed later.
     pub(super) fn may_pass(&self) -> bool {
         match self {
+            Self::Stream(StreamError::Request(RequestError::Denied(denied))) => denied.code == Deny::Congested.code(),
             Self::Stream(error) => error.is_outage() || error.kind() == Some(ErrorKind::Unavailable),
             Self::OriginAway(_) => true,
             _ => false,

@@ -75,6 +75,7 @@ pub(crate) struct ServerConnection {
     received: BytesMut,
     unsent: BytesMut,
     timeout: Duration,
+    is_patient: bool,
     /// Beginning of all reply subjects. The number of the request follows.
     inbox: String,
     requests: u64,
@@ -89,6 +90,7 @@ impl ServerConnection {
             received: BytesMut::new(),
             unsent: BytesMut::new(),
             timeout: server.timeout,
+            is_patient: server.is_patient,
             inbox: format!("_INBOX.{:016x}.", RandomState::new().hash_one(0)),
             requests: 0,
             greeting: Greeting::default(),
@@ -182,10 +184,17 @@ impl ServerConnection {
         std::str::from_utf8(number).ok()?.parse().ok()
     }
 
-    async fn receive(&mut self, deadline: Instant) -> Result<Received, MigrateError> {
+    async fn receive(&mut self, mut deadline: Instant) -> Result<Received, MigrateError> {
+        /// Part of one message that counts as progress, in bytes. It is more than any ping.
+        const PROGRESS_BYTES: usize = 8 * 1024;
+        let mut counted_bytes = self.received.len();
         loop {
             if let Some(received) = self.parse()? {
                 return Ok(received);
+            }
+            if self.is_patient && self.received.len() >= counted_bytes + PROGRESS_BYTES {
+                counted_bytes = self.received.len();
+                deadline = Instant::now() + self.timeout;
             }
             // A timeout does not end a call that is ready at once.
             if Instant::now() >= deadline {
