@@ -23,6 +23,7 @@ mod keep;
 mod plan;
 mod raw;
 mod sealed;
+mod shares;
 mod site;
 mod story;
 mod streams;
@@ -163,6 +164,7 @@ async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<
     // count.
     streams::run(story, &brokers, &fabric, &cast).await?;
     sealed::run(story, &brokers, &fabric, &cast).await?;
+    shares::run(story, &brokers, &fabric, &cast).await?;
     site::run(story, &brokers, &fabric, &cast).await?;
     cast.leave().await;
     let good = story.finish(&totals)?;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::support::bounds;
 
 /// Number of lines in the complete output. Without this number, a missing line would not be noticed.
-const LINES: usize = 92;
+const LINES: usize = 95;
 /// Attacks in the output: number in the catalogue, and number of variants.
 const ATTACKS: &[(&str, usize)] = &[("1", 1), ("2", 1), ("3", 6), ("7", 3), ("8", 2), ("9", 6), ("11", 5), ("19", 2)];
 /// Time limit for a debug build.

@@ -66,6 +66,11 @@ impl Agent {
     }
 }
 
+/// Returns a tenant's weight, which decides its share of a full edge.
+pub(super) fn weight(tenant: &str) -> u32 {
+    if tenant == ALICE.tenant { 3 } else { 1 }
+}
+
 /// Returns the plan. Each broker binds any free ports; see [`Fabric::point`].
 fn text() -> String {
     let mut text = format!(
@@ -91,6 +96,7 @@ fn text() -> String {
         (SUPERUSER, "\"global\""),
     ] {
         text += &format!("\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\nhome = \"{GLOBAL}\"\n");
+        text += &format!("weight = {}\n", weight(tenant));
         if tenant == ALICE.tenant {
             text += &format!("\n[[tenant.site]]\nname = \"{SITE}\"\nbroker = \"{REGION_A}\"\n");
         }
