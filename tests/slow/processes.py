@@ -34,7 +34,10 @@ async def run_apart(name: str, command: Sequence[str]) -> str:
     variables = {**os.environ, "MESH_DIR": str(directory), "GLOCAL_CONFIG_DIR": str(directory / "contexts")}
     with (directory / "errors").open("w") as errors:
         pipe = asyncio.subprocess.PIPE
-        process = await asyncio.create_subprocess_exec(*command, env=variables, stdout=pipe, stderr=errors)
+        # The process runs the link. In a session of its own, Linux wakes it in time on a busy machine.
+        process = await asyncio.create_subprocess_exec(
+            *command, env=variables, stdout=pipe, stderr=errors, start_new_session=True
+        )
     try:
         printed, _ = await process.communicate()
     finally:
