@@ -1,5 +1,6 @@
 //! Fixed cases. Origins reach the target over a relay, and the edge from the relay to the target is slow.
 
+use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MIN};
 use glocal_core::name::Class;
 
 use super::load::{Offer, Traffic};
@@ -43,6 +44,11 @@ fn backlogged(origins: usize, kbits: usize, payload_bytes: usize) -> Scenario {
 #[track_caller]
 fn finish(mut scenario: Scenario) {
     scenario.check_no_waste();
+    finish_after_losses(scenario);
+}
+
+#[track_caller]
+fn finish_after_losses(scenario: Scenario) {
     match scenario.finish() {
         Ok(figures) => println!("{figures}"),
         Err(figures) => panic!("{figures}"),
@@ -227,4 +233,45 @@ fn a_frozen_target_does_not_delay_a_healthy_one() {
     scenario.run(SECOND).unwrap();
     scenario.check_locality(healthy, SECOND / 4);
     finish(scenario);
+}
+
+#[test]
+fn losses_in_a_full_lane_of_the_relay_cause_no_storm() {
+    let mut scenario = relayed(3, [256; 2], &[1, 1]);
+    for from in ORIGIN..ORIGIN + 3 {
+        scenario.add(Traffic { from, payload_bytes: 4_000, ..BULK }, BACKLOG);
+    }
+    let link = scenario.world.brokers[RELAY].as_ref().unwrap().link(SLOW_EDGE).unwrap();
+    link.inbox().with(|lanes| lanes.sched_mut().set_limits(EDGE_LANE_BYTES_MIN, EDGE_BYTES_DEFAULT));
+    scenario.start().unwrap();
+    scenario.check_recovery(SLOW_EDGE, 10 * SECOND, 20 * SECOND).unwrap();
+    finish_after_losses(scenario);
+}
+
+#[test]
+fn losses_with_a_bridge_behind_the_relay_are_repaired_at_the_full_rate() {
+    let mut scenario = backlogged(2, 256, 4_000);
+    scenario.world.cut(SLOW_EDGE);
+    scenario.run(SECOND).unwrap();
+    scenario.world.dial(SLOW_EDGE);
+    scenario.check_recovery(SLOW_EDGE, 2 * SECOND, 25 * SECOND).unwrap();
+    finish_after_losses(scenario);
+}
+
+#[test]
+fn losses_in_a_failover_behind_the_relay_delay_ctrl_by_less_than_two_seconds() {
+    let detour = ORIGIN + 1;
+    let links = [[RELAY, TARGET], [RELAY, ORIGIN], [RELAY, detour], [TARGET, detour]].map(fast);
+    // Without later messages, no gap shows the loss.
+    for offer in [Offer::Every { micros: SECOND / 10 }, Offer::Burst(3)] {
+        let mut scenario = Scenario::new(&links, &[1, 1], Random::new(1)).unwrap();
+        scenario.pace_micros = 10_000;
+        let load = scenario.add(SMALL_CTRL, Offer::Every { micros: SECOND / 10 });
+        scenario.start().unwrap();
+        scenario.run(SECOND).unwrap();
+        scenario.loads[load].offer = offer;
+        scenario.stall(SLOW_EDGE, 3 * SECOND).unwrap();
+        scenario.check_latency("failover", load, crate::failover::FAILOVER_MS * 1000);
+        finish_after_losses(scenario);
+    }
 }
