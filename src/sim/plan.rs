@@ -142,7 +142,8 @@ impl Plan {
         plan
     }
 
-    fn measure(&mut self) {
+    /// Computes the costs of all paths. Must follow each change of the edges.
+    pub(crate) fn measure(&mut self) {
         let nodes = 0..self.nodes.len();
         self.ways =
             (0..self.tenants.len()).map(|t| nodes.clone().map(|from| self.find_ways(from, t)).collect()).collect();

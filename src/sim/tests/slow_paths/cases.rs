@@ -79,19 +79,16 @@ fn a_light_tenant_gets_its_share_of_the_first_hop() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn a_light_tenant_gets_its_share_behind_a_relay() {
     share_beside_a_flood(ORIGIN, false);
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn a_sealed_tenant_gets_its_share_behind_a_relay() {
     share_beside_a_flood(ORIGIN, true);
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn four_origins_fill_an_edge_and_none_starves() {
     let mut scenario = backlogged(4, 1_000, 8_000);
     scenario.check_fair_goodput(SLOW_EDGE, 25 * SECOND).unwrap();
@@ -100,7 +97,6 @@ fn four_origins_fill_an_edge_and_none_starves() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn goodput_returns_after_a_stall_of_three_seconds() {
     let mut scenario = backlogged(3, 256, 4_000);
     scenario.stall(SLOW_EDGE, 3 * SECOND).unwrap();
@@ -110,7 +106,6 @@ fn goodput_returns_after_a_stall_of_three_seconds() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn goodput_follows_a_tenfold_drop_of_the_rate_and_its_return() {
     let mut scenario = backlogged(2, 1_000, 4_000);
     scenario.world.set_rates(SLOW_EDGE, [100; 2]);
@@ -132,7 +127,6 @@ fn a_long_path_is_filled() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn a_message_of_one_megabyte_is_sent_once() {
     let mut scenario = relayed(1, [200; 2], &[1, 1]);
     let large = scenario.add(Traffic { payload_bytes: 1_000_000, ..BULK }, Offer::Burst(1));
@@ -160,7 +154,6 @@ fn a_message_for_two_targets_crosses_their_common_edge_once() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn local_traffic_is_unaffected_by_a_burst_over_a_slow_edge() {
     for from in [ORIGIN, RELAY] {
         let mut scenario = relayed(1, [64; 2], &[1, 1]);
@@ -175,7 +168,6 @@ fn local_traffic_is_unaffected_by_a_burst_over_a_slow_edge() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn ctrl_that_fills_the_return_path_leaves_the_other_direction_half_its_rate() {
     let mut scenario = relayed(1, [1_000, 64], &[1, 1]);
     scenario.add(Traffic { class: Class::Ctrl, from: TARGET, to: ORIGIN, ..BULK }, BACKLOG);
@@ -190,7 +182,6 @@ fn ctrl_that_fills_the_return_path_leaves_the_other_direction_half_its_rate() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn three_publishers_at_one_broker_get_similar_parts() {
     for class in [Class::Ctrl, Class::Bulk] {
         let mut scenario = relayed(1, [256; 2], &[1, 1]);
@@ -207,7 +198,6 @@ fn three_publishers_at_one_broker_get_similar_parts() {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn ctrl_overtakes_a_megabyte_of_bulk_on_one_connection() {
     let mut scenario = relayed(1, [256; 2], &[1, 1]);
     let bulk = scenario.add(Traffic { payload_bytes: 20_000, ..BULK }, Offer::Burst(50));

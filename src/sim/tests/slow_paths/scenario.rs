@@ -42,9 +42,15 @@ impl Scenario {
     /// Starts the brokers, with one tenant for each weight.
     pub(super) fn new(links: &[Link], weights: &[u32], random: Random) -> Result<Self, Violation> {
         let ends: Vec<Ends> = links.iter().map(|link| link.ends).collect();
-        let mut world = World::of(Plan::fixed(&ends, weights), random)?;
+        let mut plan = Plan::fixed(&ends, weights);
+        for (edge, link) in plan.edges.iter_mut().zip(links) {
+            edge.delay_micros = link.round_trip_micros / 2;
+            // A real bridge adds its measured round-trip time to the cost of its edge.
+            edge.metrics = [u32::try_from(link.round_trip_micros / 1000).unwrap(); 2];
+        }
+        plan.measure();
+        let mut world = World::of(plan, random)?;
         for (edge, link) in links.iter().enumerate() {
-            world.plan.edges[edge].delay_micros = link.round_trip_micros / 2;
             world.set_rates(edge, link.kbits);
         }
         Ok(Self { world, loads: Vec::new(), pace_micros: PACE_MICROS, report: String::new(), has_failed: false })

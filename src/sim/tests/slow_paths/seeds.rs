@@ -176,7 +176,6 @@ fn period_micros(kbits: usize) -> usize {
 }
 
 #[test]
-#[ignore = "slow paths are not fixed yet"]
 fn the_four_checks_hold_with_random_rates() {
     let mut failed = Vec::new();
     for seed in crate::tests::shifted(0..crate::tests::seeds()) {
