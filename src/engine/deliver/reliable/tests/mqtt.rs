@@ -257,9 +257,9 @@ fn a_stored_publish_is_not_refused_while_it_crosses_a_slow_path() {
     let mut device = line.device(A, V5, &[]);
     device.publish(&mut line.nodes[A], "other=0", 0, 0);
     line.carry();
-    device.publish(&mut line.nodes[A], &format!("x/y={}", "x".repeat(1_000_000)), 1, 1);
+    device.publish(&mut line.nodes[A], "x/y=1", 1, 1);
     for _ in 0..MQTT_COMMIT_MS_MAX / 1000 + 5 {
-        line.crawl();
+        line.hold_for_a_second();
     }
     assert_eq!(line.got(&mut device), NONE);
     let request = line.request_at(B);

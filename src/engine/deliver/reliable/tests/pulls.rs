@@ -47,14 +47,19 @@ impl Line {
         String::from_utf8(client.read_bytes()).unwrap()
     }
 
-    /// Lets a second pass, in which each bridge carries one slice.
-    pub(super) fn crawl(&mut self) {
+    /// Lets a second pass, in which no bridge carries anything.
+    pub(super) fn hold_for_a_second(&mut self) {
         self.now = self.now.plus_millis(1000);
         for node in &self.nodes {
             let mut batch = Batch::default();
             tick(&node.shared, self.now, &mut batch);
             flush(&mut batch, &node.shared, self.now);
         }
+    }
+
+    /// Lets a second pass, in which each bridge carries one slice.
+    fn crawl(&mut self) {
+        self.hold_for_a_second();
         for way in 0..self.ways.len() {
             self.carry_bytes(way, 1000);
         }
@@ -148,7 +153,9 @@ fn a_pull_and_its_deliveries_wait_for_a_slow_path_but_not_for_a_dead_home() {
     let (mut line, mut port) = Line::homed();
     let mut alice = line.nats_puller(r#"{"batch":9,"no_wait":true}"#);
     let to = line.requests().remove(0).reply.unwrap();
-    (0..3).for_each(|_| line.deliver(&mut port, &to, vec![b'x'; 1_000_000].leak()));
+    let (_other, to_other) = line.puller(A);
+    (0..100).for_each(|_| line.deliver(&mut port, &to_other, LARGE));
+    line.deliver(&mut port, &to, b"job");
     for _ in 0..40 {
         line.crawl();
         line.at_home(|shared, batch| port.retry(shared, line.now, batch));
@@ -326,9 +333,9 @@ fn a_native_client_learns_that_a_large_response_is_in_transit() {
     assert!(!is_told(&mut line), "the home has the request, and has sent nothing");
 
     let to = line.requests().remove(0).reply.unwrap();
-    let payload = vec![b'x'; 1_000_000].into();
+    let payload = LARGE.into();
     let response = Response { to, shown: None, reply: String::new(), headers: "".into(), payload, is_delivery: false };
     line.at_home(|shared, batch| port.send(shared, response, line.now, batch));
-    (0..30).for_each(|_| line.crawl());
+    (0..8).for_each(|_| line.crawl());
     assert!(is_told(&mut line));
 }
