@@ -83,6 +83,13 @@ def plan_of(layout: Layout) -> str:
     return "\n".join(lines) + "\n"
 
 
+async def end_command(process: asyncio.subprocess.Process) -> None:
+    if process.returncode is None:
+        process.kill()
+    # With much unread output, `wait` would never return.
+    await process.communicate()
+
+
 class Chain(contextlib.AsyncExitStack):
     """Leaving its context ends all brokers, commands and background tasks."""
 
@@ -180,7 +187,9 @@ class Chain(contextlib.AsyncExitStack):
         server = f"127.0.0.1:{self.brokers[name].config['broker_port']}"
         command = (GLOCAL, *arguments, "--server", server, "--root", root, "--cert", certificate, "--key", key)
         pipe = asyncio.subprocess.PIPE
-        return await self.enter_async_context(running(*command, stdout=pipe, stderr=pipe))
+        process = await asyncio.create_subprocess_exec(*map(str, command), stdout=pipe, stderr=pipe)
+        self.push_async_callback(end_command, process)
+        return process
 
     async def total(self, metric: str, *labels: str) -> float:
         """Returns the sum of a metric over all brokers."""

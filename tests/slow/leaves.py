@@ -6,6 +6,7 @@ Each tenant is an account, and so has a TCP connection of its own on each edge.
 import contextlib
 import json
 import os
+from types import SimpleNamespace
 from typing import Any
 
 from nats.aio.client import Client
@@ -79,7 +80,7 @@ class LeafPut(Put):
 
     async def get(self) -> None:
         bucket = await self.at["b"].jetstream(domain="home").object_store("files")
-        self.received += (await bucket.get(self.file.name)).data
+        await bucket.get(self.file.name, writeinto=SimpleNamespace(write=self.received.extend))
 
 
 class LeafGet(LeafPut, Get):

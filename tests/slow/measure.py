@@ -14,7 +14,7 @@ from support.verdicts import Violation
 from slow.chain import Chain, Layout
 from slow.leaves import LEAF_LOADS, Leaves
 from slow.loads import LOADS, Bulk, Load
-from slow.processes import run_until_signal
+from slow.processes import run_and_exit
 from slow.traffic import ENDLESS, MESSAGE_BYTES, Flow, payload_rate, start_flood
 
 EDGES = {"first": ("a", "g1"), "middle": ("g1", "g2"), "last": ("g2", "b")}
@@ -25,6 +25,8 @@ STALL_SECONDS = 3
 WARM_UP_SECONDS, RECOVERY_SECONDS = 1, 4
 # A transfer ends after this many times the time that its share needs, and counts as far as it came.
 PATIENCE = 1.6
+# Time for the rest of a case: its start, its checks and its end.
+SETUP_SECONDS_MAX = 120
 
 
 class Case(NamedTuple):
@@ -138,11 +140,12 @@ async def measure(case: Case, seconds: float) -> Figures:
 async def main(*arguments: str) -> None:
     *words, seconds = arguments
     try:
-        figures = await measure(Case(*words), float(seconds))
+        async with asyncio.timeout(PATIENCE * float(seconds) + SETUP_SECONDS_MAX):
+            figures = await measure(Case(*words), float(seconds))
     except (Violation, OSError, nats.errors.Error) as error:
         figures = Figures(is_complete=False, error=repr(error))
     print(json.dumps(asdict(figures)), flush=True)
 
 
 if __name__ == "__main__":
-    run_until_signal(main(*sys.argv[1:]))
+    run_and_exit(main(*sys.argv[1:]))

@@ -1,30 +1,29 @@
 """Gives each case a process and a directory of its own, so that cases can run in parallel."""
 
 import asyncio
+import contextlib
 import os
 import signal
 import sys
 from collections.abc import Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any, NoReturn
 
 from support.directory import DIRECTORY
 
-Result = TypeVar("Result")
 
+def run_and_exit(main: Coroutine[Any, Any, None]) -> NoReturn:
+    """Runs a coroutine, and ends the process. A signal cancels the coroutine, which then ends its child processes.
 
-def run_until_signal(main: Coroutine[Any, Any, Result]) -> Result:
-    """Like `asyncio.run`, but SIGTERM also cancels the coroutine, which then ends its child processes."""
-
-    async def cancellable() -> Result:
-        task = asyncio.create_task(main)
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, lambda: task.cancelling() or task.cancel())
-        return await task
-
-    try:
-        return asyncio.run(cancellable())
-    except asyncio.CancelledError:
-        sys.exit(130)
+    `asyncio.run` would wait for all other tasks, and those of nats-py can ignore their cancellation.
+    """
+    loop = asyncio.new_event_loop()
+    task = loop.create_task(main)
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, lambda: task.cancelling() or task.cancel())
+    with contextlib.suppress(asyncio.CancelledError):
+        loop.run_until_complete(task)
+    sys.stdout.flush()
+    os._exit(130 if task.cancelled() else 0)
 
 
 async def run_apart(name: str, command: Sequence[str]) -> str:

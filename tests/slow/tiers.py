@@ -14,7 +14,7 @@ from support.directory import DIRECTORY
 from slow.leaves import LEAF_LOADS
 from slow.loads import LOADS
 from slow.measure import EDGES, FAULTS, RATES, Case, Figures
-from slow.processes import run_apart, run_until_signal
+from slow.processes import run_and_exit, run_apart
 
 SHARE_PERCENT_MIN, REPEATED_PERCENT_MAX = 80, 2
 CHOICES = {"rate": [*RATES], "load": [*LOADS, *FAULTS], "method": ["rate", "link", "nats"], "edge": [*EDGES]}
@@ -134,4 +134,4 @@ async def main(options: argparse.Namespace) -> None:
 
 
 if __name__ == "__main__":
-    run_until_signal(main(read_options()))
+    run_and_exit(main(read_options()))
