@@ -1,6 +1,6 @@
 //! Fixed cases. Origins reach the target over a relay, and the edge from the relay to the target is slow.
 
-use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MIN};
+use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MIN, INTEREST_RENEW_MS};
 use glocal_core::name::Class;
 
 use super::load::{Offer, Traffic};
@@ -165,6 +165,20 @@ fn local_traffic_is_unaffected_by_a_burst_over_a_slow_edge() {
         scenario.check_locality(local, 100_000);
         finish(scenario);
     }
+}
+
+#[test]
+fn local_traffic_is_unaffected_by_a_late_renewal_of_interest() {
+    let mut scenario = relayed(1, [64; 2], &[1, 1]);
+    scenario.add(SMALL_CTRL, Offer::Nothing);
+    let ctrl = Traffic { to: ORIGIN, payload_bytes: 50_000, ..SMALL_CTRL };
+    let local = scenario.add(ctrl, Offer::Every { micros: 100_000 });
+    scenario.start().unwrap();
+    scenario.run(INTEREST_RENEW_MS * 1000 - SECOND).unwrap();
+    scenario.stall(SLOW_EDGE, 4 * SECOND).unwrap();
+    scenario.run(2 * SECOND).unwrap();
+    scenario.check_locality(local, 100_000);
+    finish(scenario);
 }
 
 #[test]
