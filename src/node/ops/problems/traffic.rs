@@ -134,7 +134,8 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
         R::TooLarge => ("A message is larger than max_payload. Its publisher got an error.", "status"),
         R::Behind => ("Messages from an edge need more than the tenant's share of the processor.", "top --sort cpu"),
         R::NoRoute | R::TargetGone | R::OriginGone => (
-            "A broker was out of reach, or has restarted. Copies for the home of streams count as ctrl and bulk.",
+            "A broker was out of reach, has restarted, or has acknowledged nothing for minutes. \
+             Copies for the home of streams count as ctrl and bulk.",
             "routes",
         ),
         R::EdgeTenant | R::HopLimit => ("The next edge does not allow the tenant, or the path is too long.", "routes"),
