@@ -111,6 +111,8 @@ verify 'a home and a site of two releases keep their sessions' python3 -u tests/
 verify "brokers and clients of 0.7.0 accept today's chains" env "MESH_BIN=$TODAY" tests/upgrade/chain.sh "$CACHE/glocal-${RELEASES[4]}"
 verify 'stores of 0.8.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[5]}" "$TODAY"
 verify 'stores of 0.9.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[6]}" "$TODAY"
+verify 'a relay and a target of 0.9.0 give a slow path its share' env "MESH_BIN=$TODAY" run/tests/slow_paths_test.sh --others "$CACHE/glocal-${RELEASES[6]}" share
+verify 'an origin of 0.9.0 delivers over a slow path' env "MESH_BIN=$TODAY" run/tests/slow_paths_test.sh --origin "$CACHE/glocal-${RELEASES[6]}" --short share large
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today
