@@ -145,6 +145,33 @@ fn stored_publishes_stop_waiting_for_the_window_of_a_broker_that_is_cut_off() {
 }
 
 #[test]
+fn stored_publishes_for_a_broker_that_is_cut_off_leave_most_memory_to_other_brokers() {
+    let (mut line, _home, mut site) = Line::with_site(Some("s.>"));
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, "s.>"));
+    let mut publishers: Vec<_> = (0..80).map(|_| line.publisher("camera")).collect();
+    let memory_bytes = 8 << 20;
+    let bounds = glocal_core::quota::memory::MemoryBounds { node_bytes: 1 << 30, tenant_bytes: memory_bytes };
+    line.nodes[A].shared.reliable.memory.set(bounds);
+    line.cut_region_a();
+
+    for publisher in &mut publishers {
+        publisher.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), None, "s.a", "_INBOX.a", &[0; 60_000]));
+        let request = line.request_at(A);
+        line.answer(A, &mut site, request, STORED);
+    }
+    line.follow_for(MISSED_MS_MAX);
+    for publisher in &mut publishers {
+        publisher.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
+        assert!(!publisher.effects.waits);
+    }
+    assert!(line.nodes[A].shared.reliable.kept_bytes() <= memory_bytes / 8);
+    line.pass(0);
+    line.pass(RELIABLE_GIVE_UP_MS);
+    assert_eq!(line.drops(A, Class::Ctrl, DropReason::TargetGone), 80);
+}
+
+#[test]
 fn a_subscriber_does_not_stand_in_for_a_store_that_cannot_read_its_streams() {
     let (mut line, _home, mut site) = Line::with_site(None);
     let mut device = line.device(A, V5, &[("s/#", 0)]);
