@@ -16,6 +16,11 @@ const LOSSY_ROUND_TRIPS: u64 = 3;
 /// Unit of round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the whole units.
 const SHORT_WAY_MICROS: u64 = 50_000;
 
+/// Number of merged acknowledgements that the window covers: about as many packets as a full edge of 64 kbit/s has in its queues.
+const MERGED_ACKS: usize = 8;
+/// Largest window to which they lead, in bytes. A relay's lane holds four of these.
+const MERGED_BYTES_MAX: usize = RELIABLE_WINDOW_BYTES_MAX / 4;
+
 /// Congestion window of one target.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
@@ -99,11 +104,16 @@ impl Window {
         self.bytes = self.bytes.saturating_sub(bytes / 2).max(least);
     }
 
-    /// Grows to two messages of `bytes` and some small ones, unless the path has lost a message. With one message at a time, the path
-    /// would be idle for a round trip after each.
-    pub(crate) fn cover_two(&mut self, bytes: usize) {
+    /// Grows so that the path is not idle between two acknowledgements, unless it has lost a message. The last one has freed a message
+    /// of `largest` bytes and `others` bytes more, on a path that takes `flight_max` bytes.
+    ///
+    /// The window must hold two large messages. It must also hold several acknowledgements that each cover many messages. These show a
+    /// slow return path, whose delay [`Self::acknowledged`] takes for a queue of its own copies.
+    pub(crate) fn cover(&mut self, largest: usize, others: usize, flight_max: usize) {
         if self.recover == 0 {
-            self.bytes = self.bytes.max(2 * bytes + SLICE_BYTES_MAX).min(RELIABLE_WINDOW_BYTES_MAX);
+            let for_large = 2 * largest + SLICE_BYTES_MAX;
+            let for_merged = (MERGED_ACKS * others).min(flight_max).min(MERGED_BYTES_MAX);
+            self.bytes = self.bytes.max(for_large).max(for_merged).min(RELIABLE_WINDOW_BYTES_MAX);
         }
     }
 
@@ -201,6 +211,24 @@ mod tests {
         window.measured(90_000);
         window.acknowledged(window.bytes(), true);
         assert_eq!(window.bytes(), before + 2 * SLICE_BYTES_MAX, "a longer way is no queue");
+    }
+
+    #[test]
+    fn a_window_covers_large_messages_and_merged_acknowledgements_until_a_loss() {
+        let mut window = Window::default();
+        for (largest, others, flight_max, expected) in [
+            (1_000, 1_000, usize::MAX, RELIABLE_WINDOW_BYTES_FIRST),
+            (200_000, 0, 0, 400_000 + SLICE_BYTES_MAX),
+            (1_000, 100_000, 500_000, 500_000),
+            (1_000, 100_000, usize::MAX, 800_000),
+            (1_000, 800_000, usize::MAX, MERGED_BYTES_MAX),
+        ] {
+            window.cover(largest, others, flight_max);
+            assert_eq!(window.bytes(), expected);
+        }
+        window.lost(1, 1);
+        window.cover(1_000_000, 1_000_000, usize::MAX);
+        assert_eq!(window.bytes(), MERGED_BYTES_MAX / 2);
     }
 
     #[test]

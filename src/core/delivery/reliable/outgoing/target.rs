@@ -159,7 +159,7 @@ impl Target {
         } else {
             self.window.acknowledged(freed_bytes, was_window_used);
         }
-        self.window.cover_two(largest_bytes);
+        self.window.cover(largest_bytes, freed_bytes - largest_bytes, self.flight_limit.bytes());
         self.end_repair(now);
         freed_bytes
     }
