@@ -60,13 +60,14 @@ pub struct Reconnect {
     pub attempts_max: Option<u32>,
 }
 
-/// Default of [`Timeouts::publish`] and [`Timeouts::answer`].
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Default of [`Timeouts::publish`] and [`Timeouts::answer`]. The extra nanosecond tells it from 10 s that an
+/// application has set. A further field would break programs that construct [`Timeouts`].
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::new(10, 1);
 
 /// Time limits of the client.
 ///
 /// At their default of 10 s, `publish` and `answer` count only the time without progress, so a slow path fails no call.
-/// Any other value is a fixed limit.
+/// A value that the application sets is a fixed limit.
 #[derive(Clone, Debug)]
 pub struct Timeouts {
     /// Setup of a connection to one address: name lookup, TCP, TLS and the broker's welcome.

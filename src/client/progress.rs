@@ -186,5 +186,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_chosen_timeout_is_fixed() {
         assert_eq!(waited(Deadline::of_option(3 * POLL), 100, Progress::note_transit).await, 3);
+        assert_eq!(waited(Deadline::of_option(10 * POLL), 100, Progress::note_transit).await, 10);
     }
 }
