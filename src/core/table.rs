@@ -27,6 +27,7 @@ mod trie;
 mod unreached;
 mod withheld;
 
+pub use crate::mesh::interest::pulled::Resync;
 pub use choose::{Member, choose, choose_local};
 use leaf::Leaf;
 pub use leaf::RemoteInterest;
@@ -38,15 +39,6 @@ pub use withheld::{Withheld, Withholding};
 
 /// Origin of the entries for the remembered subjects of streams. No broker has this number.
 const REMEMBERED: BrokerIndex = BrokerIndex(u32::MAX);
-
-/// Progress of the request for the current list of a broker whose known filters are outdated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resync {
-    /// The list was requested a moment ago.
-    Expected,
-    /// The list takes long, so the path is probably congested.
-    Overdue,
-}
 
 /// Immutable routing table.
 #[derive(Clone, Debug, Default)]

@@ -14,8 +14,16 @@ use crate::limits::{
     INTEREST_RETRY_MS_MAX, METERED_LEASE_MS, METERED_REST_MS, PUBLISH_WAIT_MS,
 };
 use crate::quota::memory::Account;
-use crate::table::Resync;
 use crate::time::Time;
+
+/// Progress of the request for the current list of a broker whose known filters are outdated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resync {
+    /// The list was requested a moment ago.
+    Expected,
+    /// The list takes long, so the path is probably congested.
+    Overdue,
+}
 
 /// Pauses between the repetitions of a request, and between new streams, in milliseconds.
 const RETRIES: Backoff<u64> = Backoff { first: INTEREST_RETRY_MS, longest: INTEREST_RETRY_MS_MAX };
