@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::time::SystemTime;
 
-use glocal_core::limits::{EXPORT_JSON_BYTES_MAX, EXPORT_JSON_MEMORY_BYTES_MAX};
 use glocal_core::text::decode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -12,6 +11,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::error::{ArchiveError, Result};
 use crate::folder::Folder;
+use crate::limits::{EXPORT_JSON_BYTES_MAX, EXPORT_JSON_MEMORY_BYTES_MAX};
 
 /// Memory of an object, of a list, and of each of their items, in bytes.
 const OBJECT_BYTES: usize = 700;

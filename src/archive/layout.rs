@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::format;
 use glocal_core::jetstream::is_name;
-use glocal_core::limits::EXPORT_CONFIG_BYTES_MAX;
 use serde_json::Value;
 
 use crate::error::{ArchiveError, Result};
 use crate::folder::{Folder, Opened};
 use crate::json;
+use crate::limits::EXPORT_CONFIG_BYTES_MAX;
 use crate::names::{Kind, Names};
 use crate::records::{Contents, Description, Facts};
 

@@ -21,6 +21,7 @@ mod folder;
 mod import;
 mod json;
 mod layout;
+pub mod limits;
 mod line;
 mod names;
 mod records;

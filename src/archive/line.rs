@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_client::StoredMessage;
-use glocal_core::limits::{EXPORT_LINE_BYTES_MAX, EXPORT_LINE_MEMORY_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING};
+use glocal_core::limits::MAX_PAYLOAD_BYTES_CEILING;
 use glocal_migrate::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,11 @@ use time::format_description::well_known::Rfc3339;
 use crate::error::{ArchiveError, Result};
 use crate::folder::Opened;
 use crate::json::{self, time_text};
+
+/// Longest line of a readable export, in bytes: the largest message, with six signs of JSON for each of its bytes.
+const EXPORT_LINE_BYTES_MAX: u64 = 50 * 1024 * 1024;
+/// Maximum estimated memory of such a line after parsing, in bytes: the largest message in base64, and its headers.
+const EXPORT_LINE_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A message. The members are sorted, as those of the commands are.
 #[derive(Serialize, Deserialize)]

@@ -10,13 +10,13 @@ use std::io::{Read, Write};
 use std::path::PathBuf;
 
 use bytes::{Buf as _, Bytes};
-use glocal_core::limits::BACKUP_FILES_BYTES_MAX;
 use glocal_core::text::hex;
 use glocal_node::ops::protocol::backup::StoredTenant;
 use glocal_node::ops::protocol::streams::Keys;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};
+use crate::limits::BACKUP_FILES_BYTES_MAX;
 use crate::list::START_BYTES;
 use crate::service::Service;
 use crate::stays_below;

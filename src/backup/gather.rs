@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use glocal_controller::Directory;
 use glocal_controller::directory::FABRIC;
-use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX, USAGE_BACKUP_BYTES_MAX};
 use glocal_core::text::{decode, parse_hex};
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::rekey::ROOT_KEY;
@@ -20,8 +19,12 @@ use rustls_pki_types::CertificateDer;
 use crate::contents::{Contents, Location, SavedFile};
 use crate::error::{At as _, BackupError, Result};
 use crate::host::Host;
+use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX};
 use crate::list::LIST;
 use crate::{RESTORED, proxies, root_key};
+
+/// Maximum size of the records in a backup, in bytes. The newest come first.
+const USAGE_BACKUP_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Configuration key that names the file with the store's master key.
 pub(crate) const MASTER_KEY: &str = "stream_key_file";

@@ -29,6 +29,7 @@ mod error;
 mod gather;
 mod host;
 mod layout;
+pub mod limits;
 mod list;
 mod marks;
 mod proxies;

@@ -9,13 +9,15 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use glocal_core::format;
-use glocal_core::limits::BACKUP_LIST_BYTES_MAX;
 use glocal_core::text::{hex, parse_hex};
 use glocal_node::ops::protocol::streams::Keys;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};
 use crate::host::Progress;
+
+/// Maximum size of the list of a backup, in bytes: enough for 250,000 tenants.
+const BACKUP_LIST_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Name of the list as a part.
 pub(crate) const LIST: &str = "backup.list";

@@ -8,7 +8,6 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use glocal_core::limits::{BACKUP_DEPTH_MAX, BACKUP_FOUND_BYTES_MAX};
 use glocal_enroll::folder::MARK;
 use glocal_fabric::words::join;
 use glocal_files::{PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
@@ -19,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{At as _, BackupError, Result};
 use crate::host::Host;
+use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_FOUND_BYTES_MAX};
 use crate::{as_owner, stays_below};
 
 const TIMER: &str = "glocal-backup.timer";

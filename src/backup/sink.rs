@@ -6,13 +6,13 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use glocal_core::limits::BACKUP_DISK_PERCENT_MAX;
 use glocal_files::{Draft, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::os::paced::Paced;
 
 use crate::chunks::ChunkWriter;
 use crate::error::{At as _, BackupError, Result};
 use crate::host::Progress;
+use crate::limits::BACKUP_DISK_PERCENT_MAX;
 use crate::list::{MAGIC, Meter, Part};
 
 /// Destination of the parts.

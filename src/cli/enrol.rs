@@ -12,7 +12,6 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_client::Address;
 use glocal_client::dial::Proxy;
-use glocal_core::limits::NAME_LIST_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_devices::{
     DeviceError, Folder, Form, Forms, assign_requests, enrol_all, prepare, renew_all, unlisted, usable,
@@ -30,6 +29,9 @@ use super::output::complain;
 use super::runtime::block_on;
 use super::token::{self, Actor, ActorArgs};
 use super::{WithHint as _, clients, revoke, units, usage};
+
+/// Largest file with the names of devices, in bytes: 100,000 rows of a spreadsheet.
+const NAME_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 const EXAMPLES: &str = "\
 Examples:

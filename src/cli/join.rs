@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use glocal_client::dial::Proxy;
-use glocal_core::limits::TOKEN_INPUT_BYTES_MAX;
 use glocal_enroll::{Applicant, Token};
 
 use super::http_proxy::ProxyArgs;
@@ -18,6 +17,9 @@ mod broker;
 mod checks;
 pub(super) mod keys;
 mod turn;
+
+/// Largest input with a token, in bytes. The token may be part of a mail.
+const TOKEN_INPUT_BYTES_MAX: u64 = 64 * 1024;
 
 const EXAMPLES: &str = "\
 Examples:

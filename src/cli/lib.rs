@@ -43,6 +43,7 @@ mod inquire;
 mod installation;
 mod join;
 mod kv;
+pub mod limits;
 mod lines;
 mod message;
 mod migrate;

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_client::Headers;
-use glocal_core::limits::{SEALED_FILE_BYTES_MAX, SEALED_PAYLOAD_BYTES_MAX};
 
 use super::connect::ConnectArgs;
 use super::message::object;
@@ -14,6 +13,7 @@ use super::output::{Out, note, stderr_is_terminal, stdout_is_terminal};
 use super::runtime::block_on;
 use super::sealing::{ToArgs, facts, opener, refused};
 use super::usage;
+use crate::limits::{SEALED_FILE_BYTES_MAX, SEALED_PAYLOAD_BYTES_MAX};
 
 const SEAL_EXAMPLES: &str = "\
 Examples:

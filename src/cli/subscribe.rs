@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::{Client, Message, Sealer, SubscribeError, Subscription};
-use glocal_core::limits::COMMAND_MERGE_MAX;
 use glocal_core::name::RawFilter;
 use glocal_wire::mqtt::names::is_hidden;
 use tokio::sync::mpsc;
@@ -20,6 +19,9 @@ use super::runtime::{block_on, interrupted};
 use super::sealing::OpenArgs;
 use super::topic::{self, Topics};
 use super::units::seconds;
+
+/// Messages between the subscriptions of one command and its printer: enough to batch writes.
+const COMMAND_MERGE_MAX: usize = 1_024;
 
 const EXAMPLES: &str = "\
 Examples:

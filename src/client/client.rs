@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use glocal_core::limits::CLIENT_PINGS_MAX;
 use glocal_wire::control::{Control, Ping};
 use tokio::sync::{broadcast, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +17,9 @@ use crate::outbox::PushError;
 use crate::progress::{Deadline, expiry, within};
 use crate::state::{Event, Inner, Session, Statistics};
 use crate::sync::lock;
+
+/// Maximum number of unanswered pings of one client.
+const CLIENT_PINGS_MAX: usize = 4_096;
 
 /// One client of a mesh. Clones share one connection. When the last clone, subscription and message is dropped, the
 /// client sends its buffered messages and closes the connection; [`Client::close`] waits for that.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::{Buf as _, BytesMut};
-use glocal_core::limits::{CLIENT_DELIVER_WAIT_MS, CLIENT_WRITE_BYTES, CONTROL_BYTES_MAX};
+use glocal_core::limits::{CLIENT_WRITE_BYTES, CONTROL_BYTES_MAX};
 use glocal_wire::control::{Control, Ping, Pong};
 use glocal_wire::data::{DataFrame, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::backlog::{End, Offer};
 use crate::error::ConnectError;
 use crate::establish::{self, Established, establish};
+use crate::limits::CLIENT_DELIVER_WAIT_MS;
 use crate::message::Delivery;
 use crate::outbox::Taken;
 use crate::progress::POLL;

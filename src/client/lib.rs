@@ -52,6 +52,7 @@ mod connection;
 pub mod dial;
 mod error;
 mod establish;
+pub mod limits;
 mod lookup;
 mod message;
 mod mqtt;

@@ -4,11 +4,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use glocal_core::limits;
 use glocal_core::name::Class;
 
 use crate::address::Address;
 use crate::dial::Proxy;
+use crate::limits;
 
 /// Source of a PEM text. Files are read again for every connection, so that the next reconnect uses a renewed
 /// certificate.
@@ -154,17 +154,17 @@ impl ConnectOptions {
             echo: true,
             reconnect: Reconnect {
                 enabled: true,
-                pause_min: Duration::from_millis(limits::CLIENT_REDIAL_MS_MIN),
+                pause_min: Duration::from_millis(glocal_core::limits::CLIENT_REDIAL_MS_MIN),
                 pause_max: Duration::from_millis(limits::CLIENT_REDIAL_MS_MAX),
                 attempts_max: None,
             },
             timeouts: Timeouts {
-                connect: Duration::from_millis(limits::HANDSHAKE_MS_MAX),
+                connect: Duration::from_millis(glocal_core::limits::HANDSHAKE_MS_MAX),
                 publish: DEFAULT_TIMEOUT,
                 answer: DEFAULT_TIMEOUT,
-                silence: Duration::from_millis(limits::SESSION_PING_MS),
+                silence: Duration::from_millis(glocal_core::limits::SESSION_PING_MS),
             },
-            in_flight_max: limits::CLIENT_IN_FLIGHT_DEFAULT,
+            in_flight_max: glocal_core::limits::CLIENT_IN_FLIGHT_DEFAULT,
             buffering: Buffering {
                 messages_max: limits::CLIENT_SUBSCRIPTION_MESSAGES,
                 bytes_max: limits::CLIENT_SUBSCRIPTION_BYTES,

@@ -7,9 +7,10 @@
 use std::sync::Mutex;
 
 use bytes::BytesMut;
-use glocal_core::limits::{CLIENT_OUTBOX_BYTES_CEILING, CLIENT_OUTBOX_BYTES_MAX};
+use glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX;
 use tokio::sync::Notify;
 
+use crate::limits::CLIENT_OUTBOX_BYTES_CEILING;
 use crate::sync::lock;
 
 /// The send buffer of one client for all its connections.

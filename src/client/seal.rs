@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use glocal_core::access::identity::certificate_facts;
-use glocal_core::limits::{CHAIN_CERTIFICATES_MAX, SEALED_RECIPIENTS_MAX};
+use glocal_core::limits::CHAIN_CERTIFICATES_MAX;
 use glocal_core::name::{Class, RawName, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_pki::wrap::{UnwrappingKey, WrappingKey};
@@ -29,6 +29,7 @@ pub use self::agents::{Agent, Recipient};
 use self::envelope::{Contents, Id};
 pub use self::error::{OpenError, SealError};
 use self::replay::Replays;
+use crate::limits::SEALED_RECIPIENTS_MAX;
 use crate::options::{ConnectOptions, Identity, PemSource};
 use crate::sync::lock;
 use crate::tls;

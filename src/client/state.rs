@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_core::deny::Access;
-use glocal_core::limits::CLIENT_EVENTS_MAX;
 use glocal_wire::control::{self, Control, PONG_IN_TRANSIT, PONG_SENDING, Welcome};
 use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
 use tokio::time::Instant;
@@ -26,6 +25,9 @@ use crate::outbox::Outbox;
 use crate::sync::lock;
 use crate::unreached::{Unreached, UnreachedTotals};
 use crate::window::Window;
+
+/// Number of events that a client keeps for a slow listener. Older ones are lost.
+const CLIENT_EVENTS_MAX: usize = 256;
 
 /// A session with a broker. It dereferences to the broker's [`Welcome`], which also has the protocol's version and features.
 #[derive(Clone, Debug, PartialEq, Eq)]

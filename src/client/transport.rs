@@ -8,7 +8,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::limits::CLIENT_KEEP_ALIVE_MS;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig};
 use quinn::{ConnectionError, IdleTimeout, TransportConfig, VarInt};
 use rustls::AlertDescription;
@@ -22,6 +21,10 @@ use crate::address::{Address, Scheme};
 use crate::error::{ConnectError, REVOKED};
 use crate::lookup::by_system;
 use crate::tls::{ALPN, TlsConfig};
+
+/// Silence after which a client sends a QUIC packet, in milliseconds. A restarted broker can only reset a connection
+/// from which it receives something.
+const CLIENT_KEEP_ALIVE_MS: u64 = 1_000;
 
 const QUIC_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const QUIC_IDLE_MS: u32 = 30_000;

@@ -42,7 +42,7 @@ use crate::directory::{digest_of, envelope_of, write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
 const LOOK: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::FETCH_PAUSE_SECONDS_MAX);
+const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::FETCH_PAUSE_SECONDS_MAX);
 /// Longest wait of a first start for the controller.
 const FIRST_CALL: Duration = Duration::from_secs(5);
 

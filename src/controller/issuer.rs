@@ -19,7 +19,6 @@ mod usage;
 use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::deny::Deny;
-use glocal_core::limits::RENEWAL_GRACE_SECONDS;
 use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
@@ -32,6 +31,7 @@ use rustls_pki_types::CertificateDer;
 pub use self::refusal::Refusal;
 pub use self::stragglers::{Lack, Straggler};
 use crate::Directory;
+use crate::limits::RENEWAL_GRACE_SECONDS;
 use crate::names::Holder;
 
 /// The controller's knowledge at one moment.

@@ -2,7 +2,6 @@
 //! the CAs (*rekey*).
 
 use glocal_core::access::identity::certificate_facts;
-use glocal_core::limits::AUTHORITY_WARNING_SECONDS;
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::key_files::read_certificates;
@@ -10,6 +9,7 @@ use glocal_fabric::rekey::{Phase, ROOT_KEY};
 use glocal_node::controller::enrolment;
 
 use crate::Directory;
+use crate::limits::AUTHORITY_WARNING_SECONDS;
 
 /// Returns the warning of each kind, by the name of the kind.
 pub(crate) fn warnings(directory: &Directory, plan: &Plan, now: UnixTime) -> [(&'static str, Option<String>); 3] {

@@ -23,6 +23,7 @@ pub mod edit;
 pub mod follower;
 pub mod issuer;
 mod keys;
+pub mod limits;
 mod maintenance;
 mod monitoring;
 pub mod names;

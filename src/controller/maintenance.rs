@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
-use glocal_core::limits::{AUTHORITY_WARNING_SECONDS, CERTIFICATE_AHEAD_SECONDS_MAX, UNHEARD_WARNING_SECONDS};
+use glocal_core::limits::CERTIFICATE_AHEAD_SECONDS_MAX;
 use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
@@ -25,8 +25,12 @@ use glocal_node::trust::unix_now;
 
 use crate::directory::{Change, ChangeError, reports};
 use crate::issuer::Issuer;
+use crate::limits::AUTHORITY_WARNING_SECONDS;
 use crate::server::Controller;
 use crate::{Directory, StartError, keys};
+
+/// Time after a restore from which the controller warns of the brokers that it has not heard, in seconds. Most return within minutes.
+const UNHEARD_WARNING_SECONDS: i64 = 86_400;
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Pause after a renewal, in milliseconds. One that fails, or does not help, must not sign a bundle every second.

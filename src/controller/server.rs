@@ -26,10 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use glocal_core::limits::{
-    CONTROLLER_SETTLE_SECONDS, ENROLL_CONNECTIONS_MAX, ENROLL_HEAD_BYTES_MAX, FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX,
-    TCP_HANDSHAKE_BYTES,
-};
+use glocal_core::limits::{FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX, TCP_HANDSHAKE_BYTES};
 use glocal_core::name::NodeId;
 use glocal_enroll::api;
 use glocal_fabric::Plan;
@@ -55,6 +52,12 @@ use self::queues::{Queue, Queues};
 use crate::Directory;
 use crate::directory::reports;
 use crate::issuer::{Issuer, Refusal};
+use crate::limits::ENROLL_CONNECTIONS_MAX;
+
+/// Longest time after its start in which a controller waits for a neighbour's bundle, in seconds. Its own may be from a backup.
+const CONTROLLER_SETTLE_SECONDS: u64 = 60;
+/// Largest head of a request on `enroll_port`, in bytes. It is the least that the HTTP library allows.
+const ENROLL_HEAD_BYTES_MAX: usize = 8 * 1024;
 
 /// Number of threads that wait for the disk. One can list tokens while another enrols.
 const DISK_THREADS: usize = 4;

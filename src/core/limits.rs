@@ -1,9 +1,8 @@
-//! Glocal's limits on sizes, counts and times, each a constant with its unit and its reason.
+//! The limits of this crate, and those that several crates share, each a constant with its unit and its reason.
 //!
 //! The code that enforces a limit documents and tests the behaviour at the limit.
 
 mod administration;
-mod calls;
 mod calm;
 mod client;
 mod cuts;
@@ -20,7 +19,6 @@ mod mqtt_store;
 mod oversight;
 mod page;
 mod processor;
-mod proxy;
 mod reliable;
 mod sites;
 mod store;
@@ -30,7 +28,6 @@ mod tunnel;
 mod usage;
 
 pub use administration::*;
-pub use calls::*;
 pub use calm::*;
 pub use client::*;
 pub use cuts::*;
@@ -47,7 +44,6 @@ pub use mqtt_store::*;
 pub use oversight::*;
 pub use page::*;
 pub use processor::*;
-pub use proxy::*;
 pub use reliable::*;
 pub use sites::*;
 pub use store::*;
@@ -81,27 +77,12 @@ pub const EXT_BYTES_MAX: usize = 32 * 1024;
 pub const CONTROL_BYTES_MAX_BEFORE_HELLO: usize = 4 * 1024;
 /// Largest control frame body, in bytes.
 pub const CONTROL_BYTES_MAX: usize = 64 * 1024;
-/// Longest arguments of one line of the NATS protocol, in bytes: the default of NATS servers. Together with the largest payload
-/// it bounds the read buffer of a session.
-pub const NATS_CONTROL_LINE_BYTES_MAX: usize = 4 * 1024;
-/// Largest body of a control message that neighbours route to another broker, in bytes: the frame around it must fit, too.
-pub const ROUTED_BYTES_MAX: usize = 60 * 1024;
-/// Maximum number of protocol versions in one hello: neighbours of two releases need two.
-pub const HELLO_VERSIONS_MAX: usize = 16;
 /// Longest name that a client gives itself in its hello, in bytes. It only labels logs.
 pub const CLIENT_NAME_BYTES_MAX: usize = 128;
-/// Longest node id as text, `<region>/<agent>`, in bytes; a sender's text has the same bound.
-pub const NODE_ID_BYTES_MAX: usize = 2 * LABEL_BYTES_MAX + 1;
 /// Longest host name, in bytes (RFC 1035 section 2.3.4, without the dot at the end).
 pub const HOST_BYTES_MAX: usize = 253;
-/// Longest role name in a welcome, in bytes.
-pub const ROLE_BYTES_MAX: usize = 16;
 /// Longest uid of a principal, in bytes: 16 hex digits, and between brokers also the facts that a revocation needs.
 pub const UID_BYTES_MAX: usize = 64;
-/// Longest prefix of reply subjects in a welcome, in bytes: `_INBOX.<region>.<agent>.` and a reserve.
-pub const INBOX_PREFIX_BYTES_MAX: usize = 256;
-/// Longest code of a refusal or error, in bytes.
-pub const CODE_BYTES_MAX: usize = 64;
 /// Longest text of a refusal or error, in bytes: one line for a reader.
 pub const TEXT_BYTES_MAX: usize = 512;
 /// Maximum number of tenant codes in one allowed-set frame: half of a full control frame. Further codes follow in further frames.
@@ -109,24 +90,6 @@ pub const ALLOWED_SET_MACS_MAX: usize = 2048;
 
 /// Maximum number of target brokers in one data frame. A larger fan-out is split over several frames.
 pub const TARGETS_MAX: usize = 1024;
-/// Maximum number of queue groups of one target broker in one data frame. With the longest names they fill [`TARGETS_BYTES_MAX`];
-/// the other groups follow in further messages.
-pub const TARGET_GROUPS_MAX: usize = 250;
-/// Maximum number of subscriptions in one delivery to a session. Further ones follow in further frames, perhaps in a later turn.
-pub const DELIVERY_SUBS_MAX: usize = 4_096;
-/// Smallest payload that all targets share instead of copying it into each target's chunk, in bytes.
-pub const SHARED_PAYLOAD_BYTES_MIN: usize = 4 * 1024;
-/// Minimum number of matching sessions at which sessions with equal subscriptions form a fan-out group. The frame of a small
-/// message is then written once for the whole group.
-pub const FANOUT_SESSIONS_MIN: usize = 8;
-/// Maximum size of small frames that are queued as one entry, in bytes. A full lane drops them together.
-pub const RUN_BYTES_MAX: usize = 4 * 1024;
-/// Largest initial capacity of a chunk of frames, in bytes: the input of a full read, with larger headers.
-pub const CHUNK_BYTES_MAX: usize = 96 * 1024;
-/// Maximum number of presence records that wait in one tenant's lane of one edge before a full list replaces them.
-pub const PRESENCE_PENDING_MAX: usize = 65_536;
-/// Maximum number of brokers that a message may pass before it is dropped: loops end even if routes are wrong.
-pub const HOPS_MAX: u8 = 16;
 
 /// Bytes that one lane of an edge may queue before the rule of its class applies.
 pub const EDGE_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -134,16 +97,12 @@ pub const EDGE_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const EDGE_LANE_BYTES_MIN: usize = 64 * 1024;
 /// Default limit for all lanes of one edge together, in bytes. It bounds the memory for any number of tenants.
 pub const EDGE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
-/// Highest configurable limit for all lanes of an edge together, in bytes.
-pub const EDGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes that one class of a session's egress may queue before the rule of its class applies.
 pub const SESSION_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Least that each tenant may queue in one class for a session that observes all tenants, in bytes: a batch of small messages.
 pub const OBSERVED_LANE_BYTES_MIN: usize = 64 * 1024;
 /// Default memory for queues and unacknowledged messages, in bytes. It applies where the size of the machine's memory is unknown.
 pub const MEMORY_BYTES_DEFAULT: usize = 1024 * 1024 * 1024;
-/// Lowest configurable memory of a node, or of one tenant on it, in bytes: a few full lanes.
-pub const MEMORY_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// Lowest memory limit for a tenant that a section may set, in bytes: the steps of some sixty sessions.
 pub const TENANT_MEMORY_BYTES_MIN: usize = 1024 * 1024;
 /// Highest configurable memory of a node or tenant, in bytes: more than any machine has.
@@ -196,8 +155,6 @@ pub const LIVE_AGE_MS_MAX: u64 = 10_000;
 /// Longest time that publishers wait for a full `live` lane of their own tenant, in milliseconds. A subscriber that reads has
 /// half emptied the lane by then. One that has stopped delays a publisher by no more than that.
 pub const PUBLISHER_WAIT_MS_MAX: u64 = 100;
-/// Interval at which a waiting publisher checks the lane again, in milliseconds: the lane does not run empty in that time.
-pub const PUBLISHER_LOOK_MS: u64 = 1;
 /// Longest time that a session's `ctrl` or `bulk` lane may stay full before the session is disconnected, in milliseconds.
 pub const SLOW_CONSUMER_MS_MAX: u64 = 5_000;
 
@@ -210,8 +167,6 @@ pub const SESSIONS_MAX: usize = 100_000;
 pub const HANDSHAKES_MAX: usize = 2_048;
 /// Number of unfinished handshakes among which a new one looks for a place to take.
 pub const HANDSHAKE_CANDIDATES_MAX: usize = 64;
-/// Time that a peer has for its next answer in a handshake before a new handshake may take its place, in milliseconds.
-pub const HANDSHAKE_ANSWER_MS: u64 = 500;
 /// Number of file descriptors that clients cannot use: they are for files, name lookups, and [`OPS_CONNECTIONS_MAX`].
 pub const DESCRIPTORS_SPARE: usize = 128;
 /// Number of sessions that a tenant may hold for each free place. While only one tenant wants many, few places stay free.
@@ -226,8 +181,6 @@ pub const OPS_REQUEST_MS_MAX: u64 = 30_000;
 pub const HANDSHAKE_MS_MAX: u64 = 10_000;
 /// Idle time after which a native session is probed, in milliseconds.
 pub const SESSION_PING_MS: u64 = 20_000;
-/// Number of unanswered probes after which a native session is closed.
-pub const SESSION_PINGS_MAX: u32 = 2;
 /// Maximum number of filters accepted from one origin for one tenant: ten full sessions' worth, about 200 MB where they are
 /// pulled. An origin with more filters is sent every message and matches itself, so nothing is lost.
 pub const INTEREST_FILTERS_MAX: usize = 1_000_000;
@@ -275,13 +228,6 @@ pub const PUBLISHER_IDLE_MS: u64 = 60_000;
 /// Maximum number of queue groups without a member that one answer to a request names. Further ones are only counted, and no
 /// other member is chosen for them.
 pub const UNSERVED_GROUPS_MAX: usize = 256;
-/// Maximum number of `live` and `tele` requests that are kept for one tenant, so that they can be redirected to another member of a
-/// queue group. The oldest are dropped first.
-pub const REQUESTS_KEPT_MAX: usize = 4_096;
-/// Maximum size of these requests, in bytes.
-pub const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
-/// Time for which such a request is kept, in milliseconds: the way there and back.
-pub const REQUESTS_KEPT_MS: u64 = 2_000;
 /// Interval at which a broker asks another one how many `live` and `tele` messages have arrived, in milliseconds. Each question
 /// is a small frame for one tenant, class and target.
 pub const LOSS_REPORT_MS: u64 = 5_000;
@@ -297,30 +243,10 @@ pub const REPLY_ROUTES_MAX: usize = 65_536;
 /// Lifetime of an unused reply route, in milliseconds.
 pub const REPLY_ROUTE_MS: u64 = 30_000;
 
-/// Maximum number of cached chains: one for each session, so that a reload checks them again without cryptography.
-pub const CHAIN_CACHE_MAX: usize = SESSIONS_MAX;
 /// Maximum number of certificates in one PEM file, of roots or of this node.
 pub const PEM_CERTIFICATES_MAX: usize = 64;
 /// Largest PEM file, in bytes.
 pub const PEM_BYTES_MAX: usize = 1024 * 1024;
-/// Log lines per second and node about refused certificates and connections. All are counted.
-pub const REFUSAL_LOGS_PER_SECOND: u32 = 50;
-/// Memory reserved for the windows of one native QUIC session, in bytes.
-pub const QUIC_SESSION_RESERVED_BYTES: usize = NATIVE_WINDOW_BYTES_MIN as usize + NATIVE_SEND_WINDOW_BYTES_MIN as usize;
-/// Receive window of one native QUIC session while its tenant has memory to spare, in bytes: a session's worth of commands.
-pub const NATIVE_WINDOW_BYTES: u32 = 1024 * 1024;
-/// Smallest receive window of a native QUIC session, in bytes: one read.
-pub const NATIVE_WINDOW_BYTES_MIN: u32 = 64 * 1024;
-/// Send window of one native QUIC session while its tenant has memory to spare, in bytes. It is small, so that little lies below
-/// the scheduler.
-pub const NATIVE_SEND_WINDOW_BYTES: u32 = 256 * 1024;
-/// Smallest send window of a native QUIC session, in bytes.
-pub const NATIVE_SEND_WINDOW_BYTES_MIN: u32 = 64 * 1024;
-/// Receive window of one bridge stream, in bytes: above any send window, since a receiver never stops reading.
-pub const BRIDGE_STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// Receive window of one bridge, in bytes. It only bounds the memory that a peer with gaps in its streams can use here, and never
-/// slows a peer. It is four times [`SEND_WINDOW_BYTES_MAX`].
-pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// First send window of one bridge, in packets (RFC 9002, section 7.2).
 pub const SEND_WINDOW_PACKETS_FIRST: u64 = 10;
 /// Size to which the send window of a bridge may grow before it has measured a rate, in bytes.
@@ -329,12 +255,6 @@ pub const SEND_WINDOW_BYTES_INITIAL: u64 = 128 * 1024;
 pub const SEND_WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2 MB/s.
 pub const FLOOD_REST_MS_MAX: u64 = 32;
-/// Burst of a shaped edge, in milliseconds of its rate: twice the size of one write. Faster packets would wait in the link, ahead
-/// of all later ones.
-pub const EDGE_BURST_MS: u64 = 1;
-/// Overhead of each bridge packet that counts against a shaped rate, in bytes: headers of IP, UDP, QUIC and the link, and QUIC's
-/// tag and frame.
-pub const PACKET_OVERHEAD_BYTES: usize = 76;
 /// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a busy machine.
 pub const SEND_BURST_MICROS_MAX: u64 = 5_000;
 /// The same limit while the delivery rate stays high without a larger addition, in microseconds of the rate. Each addition delays
@@ -344,16 +264,7 @@ pub const SEND_BURST_MICROS_MIN: u64 = 500;
 pub const SEND_WINDOW_PACKETS_MIN: u64 = 8;
 /// Largest datagram of a bridge, in bytes. Above it segmentation offload ends, since ten segments would exceed 64 KiB.
 pub const BRIDGE_DATAGRAM_BYTES_MAX: u16 = 6400;
-/// Idle time after which QUIC itself closes a bridge, in milliseconds. It applies during the handshake. Later the broker's own
-/// check is faster, and informs the peer.
-pub const BRIDGE_IDLE_MS_MAX: u64 = 30_000;
-/// Maximum number of bytes that are buffered for an unaccepted QUIC connection.
-pub const INCOMING_BYTES_MAX: u64 = 64 * 1024;
-/// The same for all unaccepted connections of a port. Clients send packets again that find no room.
-pub const INCOMING_TOTAL_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
-/// Longest signature of a leaf over a link key, in bytes: RSA of 4096 bits.
-pub const LEAF_SIGNATURE_BYTES_MAX: usize = 512;
 /// Maximum number of certificates in one presented chain: leaf, region CA, root and one to spare.
 pub const CHAIN_CERTIFICATES_MAX: usize = 4;
 /// Largest presented certificate, in bytes. It bounds the input of the parser from an unknown peer.
@@ -364,8 +275,6 @@ pub const TENANTS_MAX: usize = 200_000;
 pub const TENANT_KEYS_MAX: usize = 2 * TENANTS_MAX;
 /// Maximum number of brokers that a node numbers in one incarnation, including brokers that have left the bundle.
 pub const BROKER_INDEXES_MAX: usize = 4 * NODES_MAX;
-/// Maximum number of its own edges that a node numbers in one incarnation: fifty neighbours, changed often.
-pub const EDGE_KEYS_MAX: usize = 4_096;
 /// Time after a change of the bundle for which a peer may violate it unpunished, in milliseconds: the change is on its way.
 pub const NARROWING_MS_MAX: u64 = 5_000;
 /// Maximum number of brokers in one bundle.
@@ -402,8 +311,6 @@ pub const EDGE_CAP_BYTES_MIN: u64 = 8 * 1024;
 pub const EDGE_CAP_BURST_MS: u64 = 50;
 /// Largest head, in bytes: digests of all tenants, all brokers and all edges at their limits.
 pub const HEAD_BYTES_MAX: usize = 48 * 1024 * 1024;
-/// Largest section of a tenant, in bytes: a full list of revocations and rules.
-pub const SECTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Time after a bundle's expiry in which existing sessions may stay, in seconds.
 pub const BUNDLE_GRACE_SECONDS: i64 = 86_400;
 /// Time for which an old section stays in force while its successor is awaited, in seconds. An operator needs time to notice it
@@ -411,57 +318,25 @@ pub const BUNDLE_GRACE_SECONDS: i64 = 86_400;
 pub const BUNDLE_AWAIT_SECONDS_MAX: i64 = 86_400;
 /// The same time if the successor has other critical extensions, in seconds: long enough for a neighbour to send it after the head.
 pub const BUNDLE_SWITCH_SECONDS_MAX: i64 = 5;
-/// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within moments.
-pub const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 /// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, or six that list the maximum
 /// number of tenants.
 pub const BUNDLE_EARLIER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes of a head or section in one control frame of a bridge: small enough that probes never wait for long.
 pub const BUNDLE_PART_BYTES_MAX: usize = 32 * 1024;
-/// Maximum size of a head, section or bundle file that travels as a patch, in bytes. Making one takes a few milliseconds then.
-pub const BUNDLE_PATCHED_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Maximum number of unacknowledged allowed sets on one bridge: a peer that never answers costs no memory.
-pub const ALLOWED_UPDATES_MAX: usize = 8;
-/// Maximum number of allowed sets that a peer may send on one bridge in a minute: they rarely change.
-pub const ALLOWED_UPDATES_PER_MINUTE_MAX: u32 = 120;
 /// Maximum number of section digests in one control frame of a bridge: half of a full frame. The rest follows in further frames.
 pub const BUNDLE_DIGESTS_MAX: usize = 1_024;
-/// Largest head or section that one bridge receives, in bytes: a head with its signature and certificate.
-pub const BUNDLE_TRANSFER_BYTES_MAX: usize = HEAD_BYTES_MAX + CERTIFICATE_BYTES_MAX + 1024;
-/// Time that a peer has to send a requested head or section, in milliseconds. Then the request is repeated.
-pub const BUNDLE_TRANSFER_MS_MAX: u64 = 60_000;
 /// Longest time that a re-signer waits for a newer bundle before it signs, in seconds: bridges are up long before.
 pub const RESIGN_SETTLE_SECONDS_MAX: i64 = 60;
 /// Pause of a re-signer after its first failure, in milliseconds.
 pub const RESIGN_RETRY_MS_MIN: u64 = 1_000;
 /// Longest pause of a re-signer between two attempts, in milliseconds: half of a bundle's validity holds thousands of them.
 pub const RESIGN_RETRY_MS_MAX: u64 = 600_000;
-/// Pause before a refused file is read again for the first time, in milliseconds: a file that completes it often follows soon.
-pub const RELOAD_RETRY_MS_MIN: u64 = 1_000;
-/// Longest pause between two attempts to load a refused file, in milliseconds: a new certificate soon takes effect.
-pub const RELOAD_RETRY_MS_MAX: u64 = 10_000;
 /// Largest signed bundle file, in bytes.
 pub const BUNDLE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Largest configuration file, in bytes.
 pub const CONFIG_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Largest plan file, in bytes: [`TENANTS_MAX`] tenants of some 300 bytes each.
 pub const PLAN_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum number of entries in one list of a configuration, such as an edge's addresses: no sane file has more.
-pub const CONFIG_LIST_MAX: usize = 100_000;
-/// Maximum number of entries in `broker_cross_tenant_sinks`: a name of another tenant is compared with all of them.
-pub const CONFIG_SINKS_MAX: usize = 256;
-/// Lowest rate an edge may be shaped to, in bits per second: below it one packet outlasts a probe's deadline.
-pub const CONFIG_RATE_BITS_MIN: u64 = 64_000;
-/// Highest rate an edge may be shaped to, in bits per second: no link is faster, and sums stay far from overflow.
-pub const CONFIG_RATE_BITS_MAX: u64 = 1_000_000_000_000;
-/// Longest lame-duck time, in milliseconds: a shutdown ends within ten minutes.
-pub const LAME_DUCK_MS_MAX: u64 = 600_000;
-/// Maximum number of worker threads that a configuration may set.
-pub const RUNTIME_THREADS_MAX: u64 = 1_024;
-/// Longest configurable time of busy polling for a client's next message, in microseconds. For slower clients, sleep is better.
-pub const BUSY_POLL_US_MAX: u64 = 1_000;
-/// Maximum number of sessions that a node polls at the same time. Each one delays the polls of all others.
-pub const BUSY_POLL_SESSIONS_MAX: usize = 4;
 /// Number of consecutive quick messages after which a client is polled.
 pub const BUSY_POLL_QUICK_MIN: u32 = 2;
 /// Highest value to which polls in vain raise that number. At most one dialogue in 64 then costs a window of polling in vain.
@@ -472,93 +347,28 @@ pub const DENY_LOGS_PER_SECOND: u32 = 20;
 pub const CONNECTION_LOGS_PER_SECOND: u32 = 50;
 /// Interval at which one line sums up omitted log lines, in milliseconds.
 pub const LOG_SUMMARY_MS: u64 = 10_000;
-/// Interval at which the node writes the log lines about withheld messages, in milliseconds.
-pub const WAITING_LINES_MS: u64 = 500;
-/// Maximum number of these lines in one interval, for all tenants together. The counters have every message.
+/// Maximum number of log lines about withheld messages in one interval, for all tenants together. The counters have them all.
 pub const WAITING_LINES_MAX: usize = 64;
-/// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than 500 bytes.
-pub const LOG_LINES_MAX: usize = 8_192;
-/// Longest time that a broker waits at its end for the reader of its log to take the next line, in milliseconds.
-pub const LOG_STALL_MS_MAX: u64 = 500;
-/// Longest time that a broker waits at its end for the reader of its log in all, in milliseconds.
-pub const LOG_DRAIN_MS_MAX: u64 = 5_000;
-/// Size at which a broker in the background begins a new log file, in bytes: about 80,000 lines. It keeps one older file.
-pub const LOG_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Longest field written to a log line, in bytes; the rest is cut.
 pub const LOG_FIELD_BYTES_MAX: usize = 128;
-/// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at most one.
-pub const CONTROL_QUEUE_MAX: usize = 4_096;
-/// Time that the control task works before it publishes tables, answers and lets other tasks run, in microseconds.
-pub const CONTROL_ROUND_MICROS: u64 = 500;
-/// Time that the control task works for one tenant before it goes on to the next one, in microseconds.
-pub const CONTROL_TURN_MICROS: u64 = 200;
 /// Number of subscriptions of a closed session that are ended at once: about a turn of the control task.
 pub const SUBSCRIPTIONS_ENDED_MAX: usize = 50;
-/// Maximum number of names in the routing cache of a session or of a lane of a bridge: those that a busy publisher uses in turn.
-pub const CACHE_ENTRIES_MAX: usize = 16_384;
-/// Number of names that are cached at their first use. In a fuller cache, a new name stays only if it is used twice.
-pub const CACHE_ENTRIES_AT_ONCE: usize = 128;
-/// Memory of one routing cache, in bytes: a name with many subscribers must not take its memory a thousand times.
-pub const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of cache entries that are evicted for a new one. If that is not enough, all are.
-pub const CACHE_FORGOTTEN_MAX: usize = 64;
-/// Memory of the largest cache entry that is dropped at once, in bytes. A larger one is dropped over several turns.
-pub const CACHE_DROPPED_BYTES_MAX: usize = 64 * 1024;
 /// Memory of a routing cache that is part of [`SESSION_RESERVED_BYTES`], in bytes: some names with a few subscribers.
 pub const CACHE_BYTES_FREE: usize = 8 * 1024;
 /// Maximum number of lists of subscribers that exist at once without memory, in each queue ([`crate::queue::claims::Claims`]). Lists of at
 /// most [`CACHE_BYTES_FREE`] do not count.
 pub const UNCHARGED_LISTS_MAX: usize = 1;
-/// Divisor of a tenant's reserved memory for the largest list of its subscriptions. A search that takes several turns reserves
-/// that much.
-pub const LIST_PARTS: usize = 4;
-/// Memory that the batch of one session or data stream holds before it is flushed to its targets, in bytes with the bookkeeping
-/// of frames. One read brings less, unless it is a burst to many subscriptions.
-pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Delay before the next address of a list or of a name is tried in parallel, in milliseconds (RFC 8305, section 5).
 pub const DIAL_HEAD_START_MS: u64 = 250;
 /// Time-out of each step of a dial, in milliseconds: the connection, the peer's hello, and its allowed set. A link that has died
 /// in between must not delay the next attempt.
 pub const DIAL_MS_MAX: u64 = 3_000;
-/// Round trip that a bridge assumes until it has measured one, in milliseconds. A dial then repeats its first packet after 0.3,
-/// 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
-pub const BRIDGE_RTT_MS_INITIAL: u64 = 100;
-/// Maximum number of unfinished bridge handshakes on one node. Clients have a separate limit.
-pub const BRIDGE_HANDSHAKES_MAX: usize = 256;
-/// Longest path of a Unix socket, in bytes: Linux has 108 with the zero at the end, BSD and macOS have 104.
-pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
-/// Longest request line on the operators' socket, in bytes.
-pub const ADMIN_REQUEST_BYTES_MAX: u64 = 4 * 1024;
-/// Maximum number of simultaneous requests on the operators' socket.
-pub const ADMIN_REQUESTS_MAX: usize = 16;
-/// Requested size of socket buffers on UDP ports, in bytes: the defaults drop datagrams in bursts.
-pub const UDP_BUFFER_BYTES: usize = 4 * 1024 * 1024;
-/// First pause before an edge is dialled again, in milliseconds.
-pub const REDIAL_MS_MIN: u64 = 100;
 /// Longest pause before an edge is dialled again, in milliseconds.
 pub const REDIAL_MS_MAX: u64 = 5_000;
-/// Time after a bridge's start in which a dedicated edge counts a tenant as carried without its connection, in milliseconds. Its
-/// lanes wait and keep their limits. The time is enough for two dials with a pause. Then the tenant's routes avoid the edge.
-pub const TENANT_CONNECTION_MS_MAX: u64 = 2_000;
-/// Maximum number of batches between the scheduler and one tenant's connection: one being written, and resets of idle lanes.
-pub const TENANT_BATCHES_MAX: usize = 4;
-/// Maximum number of tenants' connections that wait for one bridge to accept them: two for each tenant of a large edge. It bounds
-/// the memory that a peer can use by opening connections. Further ones are refused and dial again.
-pub const TENANT_ATTACHES_MAX: usize = 1024;
-/// Maximum number of connections of one tenant that a bridge accepts in a minute: far above any back-off of redials, and low
-/// enough that routes do not change all the time.
-pub const TENANT_ATTACHES_PER_MINUTE_MAX: u32 = 60;
 /// Pause before a broker dials again if its peer knows another broker with the same name, in milliseconds.
 pub const DUPLICATE_NODE_MS: u64 = 30_000;
 /// Idle time of a peer after which QUIC sends a keep-alive, in milliseconds: five of them fit into [`SILENT_MS_MIN`].
 pub const KEEP_ALIVE_MS: u64 = 200;
-/// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
-pub const LIVENESS_CHECK_MS: u64 = 100;
-/// Longest pause between two such checks that counts as silence of the peer, in milliseconds. A busy machine delays a check by
-/// some ten milliseconds; if the pause is longer, this process did not run, and received packets wait to be read.
-pub const LIVENESS_GAP_MS_MAX: u64 = 250;
-/// Maximum number of a peer's control frames that wait for the task of its bridge: at most 64 KiB each.
-pub const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
 /// Time for which messages of reliable classes are still accepted for a broker without a route, in milliseconds: longer than a
 /// failover or a redial, and no longer than publishers may wait for its full window.
 pub const MISSED_MS_MAX: u64 = 5_000;
@@ -600,40 +410,21 @@ pub const LINK_INVENTORY_MAX: usize = 7_000;
 /// Time for which a new bridge does not carry the keys of brokers that lie behind its peer, in milliseconds. Those bring their own,
 /// and a metered one dials within this time.
 pub const LINK_KEYS_HOLD_MS: u64 = 60_000;
-/// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older ones.
-pub const LINK_RECORDS_AT_ONCE: usize = 64;
 /// Shortest silence after which routes avoid an edge, in milliseconds. [`SILENT_ROUND_TRIPS`] apply if they are longer.
 pub const SILENT_MS_MIN: u64 = 1_000;
 /// The same in round trips.
 pub const SILENT_ROUND_TRIPS: u64 = 4;
-/// Least pause between two silences of one bridge that the log names, in milliseconds.
-pub const SILENCE_LOG_MS: u64 = 60_000;
 /// Shortest silence after which a bridge is dead, in milliseconds. Radio links stall for seconds, and so does TCP after a few
 /// lost packets in a row. [`DEAD_ROUND_TRIPS`] apply if they are longer.
 pub const DEAD_MS_MIN: u64 = 5_000;
 /// The same in round trips.
 pub const DEAD_ROUND_TRIPS: u64 = 10;
-/// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before [`BRIDGE_IDLE_MS_MAX`].
-pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
 
 /// Maximum number of other brokers whose addresses a NATS client receives. It is more than any client tries, and INFO stays
 /// within the 32 KiB that clients accept.
 pub const OTHER_BROKERS_MAX: usize = 64;
 /// Longest validity that a plan may set, in days: two and a quarter years, the longest that was ever public practice.
 pub const VALIDITY_DAYS_MAX: u32 = 825;
-/// Longest encoded target list of one data frame, in bytes: the rest of the extension block holds the fixed fields.
-pub const TARGETS_BYTES_MAX: usize = EXT_BYTES_MAX - 128;
-/// Time that a NATS client has for its CONNECT, in milliseconds: the usual value of NATS.
-pub const NATS_CONNECT_MS_MAX: u64 = 2_000;
-/// Time that a NATS client has for TLS after INFO, in milliseconds.
-pub const NATS_TLS_MS_MAX: u64 = 2_000;
-/// Longest configurable wait for a NATS client to begin with TLS, in milliseconds. Then the broker sends INFO in clear. Clients
-/// that expect INFO first wait as long, and give up after 2 s.
-pub const NATS_TLS_FIRST_MS_MAX: u64 = 1_500;
-/// Advisories per tenant and second. Omitted ones are counted in the next one.
-pub const ADVISORIES_PER_SECOND: u32 = 100;
-/// Size of the advisories about one tenant's sessions that wait for its turns, in bytes. Further ones are omitted.
-pub const SESSION_ADVISORIES_BYTES_MAX: usize = 256 * 1024;
 /// Highest configurable message rate, per second: no broker reaches it, and sums stay far from overflow.
 pub const RATE_MESSAGES_MAX: u64 = 1_000_000_000;
 /// Highest configurable byte rate, per second: a terabit per second.
@@ -648,5 +439,3 @@ pub const RATE_LEASE_MICROS: u64 = 5_000;
 /// Largest part of a bucket that classes with waiting publishers leave to the other classes, in microseconds of the rate. So a
 /// flood of `bulk` does not exhaust the tokens for `live`.
 pub const RATE_FLOOR_MICROS: u64 = 100_000;
-/// Error texts per second that a session receives for rate-limited messages without a requested answer. All refusals are counted.
-pub const RATE_TEXTS_PER_SECOND: u32 = 4;

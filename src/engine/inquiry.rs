@@ -12,10 +12,12 @@ pub mod usage;
 use std::sync::Arc;
 
 use glocal_core::access::identity::{Principal, Role};
-use glocal_core::limits::MQTT_WARNED_SITES_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::tenant::Tenant;
 use serde::{Deserialize, Serialize};
+
+/// Number of sites that `glocal stream create` asks whether they serve MQTT, for its warning.
+const MQTT_WARNED_SITES_MAX: usize = 8;
 
 /// Question for one broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

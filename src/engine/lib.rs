@@ -38,6 +38,7 @@ mod fake_link_crypto;
 #[cfg(test)]
 #[path = "../core/fixtures.rs"]
 mod fixtures;
+pub mod limits;
 
 #[cfg(test)]
 #[path = "../pki/test_leaves.rs"]

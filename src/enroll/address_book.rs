@@ -5,13 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use glocal_client::{ConnectOptions, Recipient};
-use glocal_core::limits::{ADDRESS_BOOK_NAMES_MAX, ADDRESS_BOOK_SECONDS, AGENT_KEYS_MAX};
+use glocal_core::limits::AGENT_KEYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use crate::{Chain, Controller, EnrollError, api};
+
+/// Time for which a sender uses the controller's answer about a recipient, in seconds. A revoked key gets messages for this long.
+const ADDRESS_BOOK_SECONDS: i64 = 300;
+/// Maximum number of these answers that a sender keeps. For further names it asks each time.
+const ADDRESS_BOOK_NAMES_MAX: usize = 16_384;
 
 /// Asks the controller for the keys of agents of the own tenant, and keeps each answer for five minutes.
 ///

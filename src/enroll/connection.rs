@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use glocal_core::limits::{ENROLL_ANSWER_BYTES_MAX, KEPT_CALL_AGE_SECONDS_MAX, KEPT_CALL_IDLE_SECONDS_MAX};
 use glocal_core::time::UnixTime;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
@@ -14,6 +13,13 @@ use hyper::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
+
+use crate::limits::ENROLL_ANSWER_BYTES_MAX;
+
+/// Longest pause after which a broker sends its next call on the connection of the last one, in seconds.
+const KEPT_CALL_IDLE_SECONDS_MAX: u64 = 45;
+/// Age from which a broker does not use that connection again, in seconds. A new one checks the controller's name and certificate anew.
+const KEPT_CALL_AGE_SECONDS_MAX: u64 = 1_200;
 
 pub(crate) type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
 

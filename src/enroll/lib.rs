@@ -34,6 +34,7 @@ pub mod est;
 mod file;
 pub mod folder;
 mod join;
+pub mod limits;
 mod pin;
 mod renew;
 #[doc(hidden)]

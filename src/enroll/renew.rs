@@ -6,13 +6,18 @@ use std::time::Duration;
 
 use glocal_client::{ConnectOptions, Event, PemSource};
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{CERTIFICATE_AHEAD_SECONDS_MAX, EXPIRED_PAUSE_SECONDS_MAX, RENEWAL_PAUSE_SECONDS_MAX};
+use glocal_core::limits::CERTIFICATE_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::join::certify;
 use crate::{Authorities, Chain, Controller, EnrollError, Waiting, est, file, roots_parameter};
+
+/// Longest pause of an agent between two attempts to renew, in seconds. It has a month for them.
+const RENEWAL_PAUSE_SECONDS_MAX: i64 = 3_600;
+/// The same while its certificate has expired, because the agent is then out of service.
+const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const LOOK: Duration = Duration::from_secs(1);

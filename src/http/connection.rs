@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use glocal_client::{Client, ConnectOptions, PemSource};
-use glocal_core::limits::{
-    DIRECT_GET_BYTES_MAX, HEADERS_BYTES_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_IDLE_MS_MAX,
-};
+use glocal_core::limits::{DIRECT_GET_BYTES_MAX, HEADERS_BYTES_MAX, HTTP_HEAD_BYTES_MAX};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -25,9 +23,13 @@ use crate::date::dated;
 use crate::dispatch::respond;
 use crate::failure::Failure;
 use crate::inflow::{Gate, Inflow};
+use crate::limits::HTTP_HEADERS_MAX;
 use crate::memory::Memory;
 use crate::pace::Watched;
 use crate::parts::side_by_side;
+
+/// Time from the end of one request to the complete head of the next one, in milliseconds. Then the connection ends.
+const HTTP_IDLE_MS_MAX: u64 = 60_000;
 
 /// Time that a client has to read the last answer while it still sends.
 const LINGER: Duration = Duration::from_secs(1);

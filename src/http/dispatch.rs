@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_core::deny::Access;
-use glocal_core::limits::HTTP_JSON_OBJECT_VALUES;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, StatusCode};
@@ -16,6 +15,7 @@ use crate::call::{Call, OpenSession};
 use crate::conditions::{Conditions, ResourceState};
 use crate::digest::Digests;
 use crate::failure::Failure;
+use crate::limits::HTTP_JSON_OBJECT_VALUES;
 use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, Reservation, reserve};
 use crate::pace::Input;
 use crate::route::{Route, SITE, TIMEOUT, Takes};

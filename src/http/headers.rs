@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use glocal_client::{HeaderError, Headers};
-use glocal_core::limits::HTTP_HEADERS_MAX;
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 
 use crate::failure::Failure;
 use crate::head;
+use crate::limits::HTTP_HEADERS_MAX;
 
 /// Header whose value is one header of a message, as `Name: value`, or a list of such texts as strings of JSON. Only the second
 /// form survives a client or proxy that joins the lines of a name with commas, as `fetch()` does.

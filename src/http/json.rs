@@ -1,6 +1,6 @@
 //! Bounds the memory that a JSON body will need, before it is parsed. Seven bytes of text can become an object of 600 bytes.
 
-use glocal_core::limits::HTTP_JSON_OBJECT_VALUES;
+use crate::limits::HTTP_JSON_OBJECT_VALUES;
 
 /// Returns an upper bound for the number of values in `text`, in which an object counts as [`HTTP_JSON_OBJECT_VALUES`].
 pub(crate) fn count_values(text: &[u8]) -> usize {

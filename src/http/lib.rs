@@ -26,6 +26,7 @@ mod head;
 mod headers;
 mod inflow;
 mod json;
+pub mod limits;
 mod meaning;
 mod memory;
 mod names;

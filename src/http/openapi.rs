@@ -1,10 +1,10 @@
 //! The OpenAPI document. Its paths come from the table of routes, and its schemas from the types of the JSON.
 
-use glocal_core::limits::HTTP_BATCH_MAX;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
 use crate::answer::{BYTES, EVENTS, JSON};
+use crate::limits::HTTP_BATCH_MAX;
 use crate::route::{Gives, Route, Takes};
 use crate::shapes::{self, jetstream};
 use crate::target::{Kind, Parameter};

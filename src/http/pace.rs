@@ -9,7 +9,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use glocal_core::limits::{HTTP_PROGRESS_BYTES, HTTP_STALL_MS_MAX};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Incoming};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,6 +16,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::digest::Digests;
 use crate::failure::Failure;
+use crate::limits::{HTTP_PROGRESS_BYTES, HTTP_STALL_MS_MAX};
 use crate::memory::Memory;
 use crate::reserved;
 

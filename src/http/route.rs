@@ -2,14 +2,15 @@
 //! document.
 
 use futures_util::future::BoxFuture;
-use glocal_core::limits::{
-    HTTP_ANSWER_MS_DEFAULT, HTTP_FREE_BYTES, HTTP_JSON_BYTES_MAX, HTTP_JSON_VALUES_MAX, HTTP_LIST_VALUES_MAX,
-    HTTP_WAIT_MS_MAX,
-};
+use glocal_core::limits::HTTP_FREE_BYTES;
 
 use crate::answer::Outcome;
 use crate::call::Call;
+use crate::limits::{HTTP_JSON_BYTES_MAX, HTTP_JSON_VALUES_MAX, HTTP_LIST_VALUES_MAX, HTTP_WAIT_MS_MAX};
 use crate::target::{Kind, Parameter};
+
+/// Default time to wait for each answer of the home or of a service, in milliseconds.
+const HTTP_ANSWER_MS_DEFAULT: u64 = 10_000;
 
 /// Parameter of every route.
 pub(crate) const TIMEOUT: Parameter = Parameter {

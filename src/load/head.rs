@@ -6,9 +6,13 @@
 
 use std::collections::HashMap;
 
-use glocal_core::limits::{BENCH_FLOW_MESSAGES_MAX, BENCH_FLOWS_MAX};
+use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 
 use super::latency::Latency;
+
+/// Maximum number of flows that one subscriber of a measurement distinguishes: the publishers of all simultaneous
+/// measurements.
+const BENCH_FLOWS_MAX: usize = 1_024;
 
 /// Bytes at the beginning of every measured payload.
 pub const HEAD_BYTES: usize = 16;

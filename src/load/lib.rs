@@ -11,6 +11,7 @@ pub mod cpu;
 pub mod flood_process;
 pub mod head;
 pub mod latency;
+pub mod limits;
 #[cfg(feature = "mesh")]
 pub mod mesh;
 pub mod pace;

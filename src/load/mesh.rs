@@ -14,13 +14,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_client::{Client, ConnectOptions, Message, Publish, Subscribe, Subscription};
-use glocal_core::limits::{BENCH_BUFFER_BYTES, BENCH_BUFFER_MESSAGES, CLIENT_IN_FLIGHT_DEFAULT};
+use glocal_core::limits::CLIENT_IN_FLIGHT_DEFAULT;
 use glocal_core::name::Class;
 
 pub use self::ends::{FIRST, LoadError, first, fits, same_tenant, silent};
 use self::nats::{Item, NatsFeed, NatsLink};
 use crate::Progress;
 use crate::latency::Latency;
+
+/// Messages that a subscription of a measurement buffers: dropped ones would be mistaken for losses in the mesh.
+const BENCH_BUFFER_MESSAGES: usize = 1_000_000;
+/// Bytes a subscription of a measurement buffers.
+const BENCH_BUFFER_BYTES: usize = 256 * 1024 * 1024;
 
 /// Broker, and the identity to connect with.
 #[derive(Clone, Debug)]

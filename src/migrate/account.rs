@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 
 use glocal_client::ErrorKind;
-use glocal_core::limits::{
-    MIGRATION_CONSUMERS_BYTES_MAX, MIGRATION_INFO_BYTES_MAX, MIGRATION_INFOS_IN_FLIGHT_MAX, MIGRATION_LIST_ITEMS_MAX,
-    MIGRATION_NAMES_BYTES_MAX, MIGRATION_READ_BYTES, MIGRATION_READ_BYTES_MIN,
-};
+use glocal_core::limits::MIGRATION_READ_BYTES;
 use glocal_core::text::printable;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -14,7 +11,17 @@ use serde_json::{Value, json};
 
 use crate::MigrateError;
 use crate::info::{Consumer, Purpose, Stream};
+use crate::limits::{MIGRATION_INFO_BYTES_MAX, MIGRATION_INFOS_IN_FLIGHT_MAX};
 use crate::server::{Delivery, Server, ServerConnection};
+
+/// Maximum number of streams of an account, and of consumers of a stream: far more than a nats-server serves well.
+const MIGRATION_LIST_ITEMS_MAX: usize = 100_000;
+/// Maximum size of all pages of a list of names, in bytes: 160 for each name.
+const MIGRATION_NAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum size of the information about all consumers of a stream, in bytes: a usual one has 640.
+const MIGRATION_CONSUMERS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Smallest size that `glocal migrate` asks for at once, in bytes, after the server has ended connections for larger ones.
+const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
 
 #[derive(Deserialize)]
 struct Refusal {

@@ -21,6 +21,7 @@ mod account;
 mod error;
 mod import;
 mod info;
+pub mod limits;
 mod passes;
 mod plan;
 mod reader;

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_client::Headers;
-use glocal_core::limits::MIGRATION_SCHEDULES_MAX;
 use glocal_stream::protocol::Message;
 
 use crate::MigrateError;
 use crate::info::{Stream, time_ns};
+
+/// Maximum number of schedules in a stream. Their subjects are in memory while `glocal migrate` looks for cancelled ones.
+const MIGRATION_SCHEDULES_MAX: usize = 4_000_000;
 
 /// Time by which a server that works may be late, or its clock differ from ours, in nanoseconds.
 const LATE_NS: u64 = 10_000_000_000;

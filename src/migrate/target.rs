@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_client::{Client, Publish, Storing, StreamError, Streams};
-use glocal_core::limits::{
-    HEADERS_BYTES_MAX, MIGRATION_BATCH_BYTES, MIGRATION_BATCH_ITEMS_MAX, MIGRATION_BATCHES_IN_FLIGHT_MAX,
-};
+use glocal_core::limits::{HEADERS_BYTES_MAX, MIGRATION_BATCH_ITEMS_MAX};
 use glocal_core::name::RawName;
 use glocal_core::text::printable;
 use glocal_stream::protocol::{Message, MigrationBatch};
@@ -18,6 +16,11 @@ use serde_json::{Value, json};
 
 use crate::MigrateError;
 use crate::info::{Consumer, Stream, StreamState};
+
+/// Size of the messages in one request of a migration, in bytes: small enough not to delay the tenant's other requests.
+const MIGRATION_BATCH_BYTES: usize = 256 * 1024;
+/// Maximum number of a migration's requests without an answer: enough to fill the time of a commit.
+const MIGRATION_BATCHES_IN_FLIGHT_MAX: usize = 8;
 
 /// Stream in the tenant.
 #[derive(Debug, Deserialize)]

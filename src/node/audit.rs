@@ -5,14 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{CHANGE_LINES_MAX, REMOVAL_LINES_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::text::printable;
 use glocal_core::time::UnixTime;
 use glocal_stream::keeper::{Removal, RemovalKind};
 use parking_lot::Mutex;
 
+use crate::limits::REMOVAL_LINES_MAX;
 use crate::trust::unix_now;
+
+/// Maximum number of log lines for one change. A larger change has several items in each line.
+const CHANGE_LINES_MAX: usize = 100;
 
 /// Target of the lines.
 pub const TARGET: &str = "glocal::changes";

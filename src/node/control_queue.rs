@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::CONTROL_QUEUE_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::queue::session::Subscription;
 use glocal_core::quota::turns::{Turns, Usage};
 use glocal_engine::driver::{Command, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
+
+/// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at most one.
+const CONTROL_QUEUE_MAX: usize = 4_096;
 
 /// Snapshot of the control task's state.
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{CELL_LEASE_CHECK_MS, COMMIT_DELAY_MS_MAX};
+use glocal_core::limits::COMMIT_DELAY_MS_MAX;
 use glocal_core::quota::memory::Aside;
 use glocal_core::time::Time;
 use glocal_engine::deliver::batch::Batch;
@@ -48,6 +48,9 @@ use jobs::Done;
 use ledger::Ledger;
 use retries::Retries;
 use tenants::Served;
+
+/// Interval at which a home with withheld answers looks if its lease is renewed, in milliseconds.
+const CELL_LEASE_CHECK_MS: u64 = 10;
 
 struct Task {
     context: Arc<Context>,

@@ -62,4 +62,5 @@ pub use start::{Listening, StartError, prepare};
 #[path = "../core/fixtures.rs"]
 #[expect(dead_code, reason = "these tests need names only")]
 mod fixtures;
+pub mod limits;
 pub use turns::session_runtime;

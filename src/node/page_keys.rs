@@ -8,13 +8,21 @@ use std::net::SocketAddr;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use glocal_core::count::Counter;
-use glocal_core::limits::{
-    PAGE_KEY_MS_MAX, PAGE_KEYS_MAX, PAGE_REQUESTS_BURST, PAGE_REQUESTS_PER_SECOND, PAGE_SECRET_MS_MAX,
-};
 use glocal_core::quota::rate::TokenBucket;
 use glocal_core::text::hex;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
+
+use crate::limits::PAGE_KEY_MS_MAX;
+
+/// Time for which the secret of a browser is valid, in milliseconds: one shift.
+const PAGE_SECRET_MS_MAX: u64 = 12 * 60 * 60 * 1000;
+/// Maximum number of unused keys, and of secrets: a team's browsers. A further one replaces the oldest.
+const PAGE_KEYS_MAX: usize = 16;
+/// Requests per second with one secret: enough for a search while the operator types.
+const PAGE_REQUESTS_PER_SECOND: u64 = 5;
+/// Requests with one secret at once, after a pause.
+const PAGE_REQUESTS_BURST: u64 = 30;
 
 /// Access to the page of one node.
 #[derive(Debug)]

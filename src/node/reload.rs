@@ -19,7 +19,6 @@ mod watch;
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{Bundle, Holding, Piece, Section, SignedHead, Standing};
-use glocal_core::limits::EDGE_KEYS_MAX;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::Brokers;
 use glocal_core::tenant::Tenants;
@@ -37,6 +36,9 @@ pub use administration::request::answer_administrator;
 pub use awaited::{AwaitedSection, awaited, sources};
 pub use configuration::{Report, reloadable_keys};
 pub(crate) use watch::watch;
+
+/// Maximum number of its own edges that a node numbers in one incarnation: fifty neighbours, changed often.
+const EDGE_KEYS_MAX: usize = 4_096;
 
 impl Reloader {
     /// Applies a bundle whose signature was verified. `complete` is true if it contains all sections that this node

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::deny::{Access, Deny, Escaped};
-use glocal_core::limits::{RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_PINGS_MAX, SESSION_RESERVED_BYTES, TURN_WORK};
+use glocal_core::limits::{RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_RESERVED_BYTES, TURN_WORK};
 use glocal_core::queue::sched::{DropReason, Drops};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::memory::{Owner, Reading, Room};
@@ -34,6 +34,7 @@ use glocal_engine::session::written::Account;
 
 use crate::context::Context;
 use crate::effects::{self, Caller};
+use crate::limits::SESSION_PINGS_MAX;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
 use crate::trust::{PeerChain, unix_now};

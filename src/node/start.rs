@@ -15,7 +15,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{Bundle, Head, Section};
 use glocal_core::access::naming::Naming;
 use glocal_core::control::Control;
-use glocal_core::limits::{EDGE_BURST_MS, PACKET_BYTES_DEFAULT};
+use glocal_core::limits::PACKET_BYTES_DEFAULT;
 use glocal_core::listener::Listener;
 use glocal_core::mesh::edge::{Edge, EdgeKey};
 use glocal_core::name::TenantId;
@@ -42,6 +42,10 @@ pub use check::{Findings, check_files};
 pub(crate) use edges::{remarks, with_known_edges};
 pub use error::StartError;
 pub use stored::signers;
+
+/// Burst of a shaped edge, in milliseconds of its rate: twice the size of one write. Faster packets would wait in the link, ahead
+/// of all later ones.
+const EDGE_BURST_MS: u64 = 1;
 
 /// Node that has read all its files but not opened any port.
 #[derive(Debug)]

@@ -12,14 +12,20 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
-use glocal_core::limits::{TURN_PLACES_SPARE, TURNS_NANOS_MAX, TURNS_UNCONTESTED_NANOS_MAX};
+use glocal_core::limits::TURNS_NANOS_MAX;
 use glocal_core::queue::meter::Meter;
 use glocal_core::quota::turns::{Payer, Turns as Order, Usage};
 use glocal_core::tenant::Tenant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
+use crate::limits::TURN_PLACES_SPARE;
 use crate::os::clock::Stopwatch;
+
+/// Processor time between two polls of the sockets if no other connection has work, in nanoseconds.
+/// It exceeds the time of a single message with cold caches, for which an additional poll
+/// would also wake a second thread.
+const TURNS_UNCONTESTED_NANOS_MAX: u64 = 300_000;
 
 /// The connection has no work.
 const IDLE: u8 = 0;

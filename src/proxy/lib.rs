@@ -4,6 +4,7 @@
 //! The crate is internal to Glocal, and its API may change in any release.
 
 mod error;
+pub mod limits;
 pub mod mqtt;
 pub mod nats;
 pub mod passwords;

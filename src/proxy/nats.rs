@@ -10,12 +10,14 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use glocal_core::limits::PROXY_GREETINGS_MAX;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 pub use self::relay::Relay;
 use crate::ACCEPT_PAUSE;
+
+/// Maximum number of clients of a proxy that have not sent `CONNECT`. The oldest one gives way, so strangers cannot keep clients out.
+const PROXY_GREETINGS_MAX: usize = 256;
 
 /// Serves the clients of a port.
 pub async fn serve(listener: TcpListener, relay: Arc<Relay>) -> Infallible {

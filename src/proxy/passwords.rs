@@ -11,10 +11,14 @@ use aws_lc_rs::digest::{SHA512, digest};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA512};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_core::limits::{PROXY_HASH_ITERATIONS_MAX, PROXY_LOGINS_BYTES_MAX};
 use glocal_core::text::decode;
 
 use crate::ProxyError;
+
+/// Largest file of logins, in bytes: 100,000 lines.
+const PROXY_LOGINS_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Maximum number of iterations of a password's hash. Each stranger can make the proxy compute them, which takes 0.1 s.
+const PROXY_HASH_ITERATIONS_MAX: u32 = 250_000;
 
 /// Iterations of a new hash, as Mosquitto 2.0 has them. New passwords are random and long, so more would only slow the proxy.
 const ITERATIONS: NonZeroU32 = NonZeroU32::MIN.saturating_add(100);

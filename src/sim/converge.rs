@@ -11,12 +11,13 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{NodeEntry, Section};
 use glocal_core::control::Control;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{LINK_RECORDS_AT_ONCE, SILENT_MS_MIN};
+use glocal_core::limits::SILENT_MS_MIN;
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mesh::topology::{LinkMessage, LinkRecord};
 use glocal_core::name::TenantId;
 use glocal_core::tenant::Tenants;
+use glocal_engine::limits::LINK_RECORDS_AT_ONCE;
 
 use crate::fabric::{self, key_of};
 use crate::fake_link_crypto::FakeLinkCrypto;

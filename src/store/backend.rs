@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::limits::STORE_RESERVE_BYTES;
 use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Row, Rows};
 
@@ -10,6 +9,7 @@ use crate::edit::Edits;
 use crate::embedded::{Embedded, snapshot};
 use crate::heads::{Entry, TenantHead};
 use crate::lag::Lag;
+use crate::limits::STORE_RESERVE_BYTES;
 use crate::postgres::{self, Changes, Postgres};
 use crate::{Keys, StoreError};
 

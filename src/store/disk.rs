@@ -8,11 +8,11 @@ use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use glocal_core::limits::{STORE_DISK_PERCENT_MAX, STORE_RESERVE_BYTES};
+use glocal_core::limits::STORE_DISK_PERCENT_MAX;
 use redb::{BackendError, StorageBackend};
 use rustix::fs::{Advice, FallocateFlags};
 
-use crate::limits::FREED_BYTES_MAX;
+use crate::limits::{FREED_BYTES_MAX, STORE_RESERVE_BYTES};
 
 const PIECE_BYTES: u64 = 64 * 1024;
 /// Free space from which a failed write of a broker's own file has another cause than the disk.

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use glocal_core::limits::{STORE_CACHE_BYTES, STORE_RESERVE_BYTES};
+use glocal_core::limits::STORE_CACHE_BYTES;
 use glocal_stream::store::Row;
 use parking_lot::Mutex;
 use redb::Database;
@@ -48,7 +48,7 @@ use crate::edit::Edits;
 use crate::embedded::snapshot::{Snapshot, View, damaged};
 use crate::lag::Lag;
 use crate::ledger::{self, Ledger};
-use crate::limits::Limits;
+use crate::limits::{Limits, STORE_RESERVE_BYTES};
 use crate::log::Log;
 use crate::ordered::Signals;
 use crate::page_copies::PageCopies;

@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use glocal_core::guard::{self, Guard};
-use glocal_core::limits::STORE_RETRY_MS;
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
@@ -35,6 +34,7 @@ use self::transfer::Backlog;
 pub use self::transfer::Import;
 use crate::backend::{Backend, Snapshot};
 use crate::heads::TenantHead;
+use crate::limits::STORE_RETRY_MS;
 use crate::master::Master;
 use crate::{Keys, StoreError};
 

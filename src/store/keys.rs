@@ -15,11 +15,10 @@ use bytes::{Bytes, BytesMut};
 use glocal_core::access::pem::is_open_to_everybody;
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
-use glocal_core::limits::KEY_FILE_BYTES_MAX;
 use glocal_core::text::{Hex, parse_hex};
 use zeroize::Zeroizing;
 
-use crate::limits::Limits;
+use crate::limits::{KEY_FILE_BYTES_MAX, Limits};
 use crate::{StoreError, disk};
 
 const VERSION: u8 = 1;

@@ -131,7 +131,7 @@ pub(crate) const RELEASE_MS_MAX: u64 = 1000;
 /// Number of commits in the log of a cell that causes a checkpoint. With the size of the log, it bounds the work of a takeover.
 pub(crate) const LOG_ROWS_MAX: u64 = 1024;
 /// Maximum number of open connections without a statement: one for each read that can run, and one for commits.
-pub(crate) const IDLE_CONNECTIONS_MAX: usize = glocal_core::limits::STORE_READS_MAX + 1;
+pub(crate) const IDLE_CONNECTIONS_MAX: usize = STORE_READS_MAX + 1;
 /// Size of the values after which one statement reads no further row, in bytes.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of rows that one statement reads.
@@ -142,3 +142,12 @@ pub(crate) const PAGE_RANGES_MAX: usize = 256;
 pub(crate) const DATABASE_HOSTS_MAX: usize = 8;
 /// Maximum length of the database's password, in bytes. Tokens of cloud providers have about a thousand.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 8192;
+
+/// Maximum number of reads that run at once. Each takes a thread.
+pub(crate) const STORE_READS_MAX: usize = 4;
+/// Size of the reserve file, in bytes. On a full disk the database needs this space even to delete.
+pub(crate) const STORE_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
+/// Time after which the store looks again at the disk, the key file or a database that did not open, in milliseconds.
+pub(crate) const STORE_RETRY_MS: u64 = 1000;
+/// Maximum size of a key file, in bytes: 31 keys, which fit into a request on the operators' socket.
+pub(crate) const KEY_FILE_BYTES_MAX: usize = 2048;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{STORE_CACHE_BYTES, STORE_READS_MAX, STORE_RETRY_MS};
+use glocal_core::limits::STORE_CACHE_BYTES;
 use glocal_core::name::TenantId;
 use glocal_stream::home::Track;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::backend::Backend;
 use crate::embedded::Embedded;
-use crate::limits::Limits;
+use crate::limits::{Limits, STORE_READS_MAX, STORE_RETRY_MS};
 use crate::postgres::Postgres;
 use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, Standing, StoreError};
 

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use glocal_core::guard::{self, Guard};
-use glocal_core::limits::STORE_RETRY_MS;
 use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
 use crate::backend::{Backend, Snapshot};
 use crate::heads::TenantHead;
+use crate::limits::STORE_RETRY_MS;
 use crate::postgres::cell_keys;
 use crate::{Keys, StoreError, disk};
 

@@ -1,10 +1,14 @@
 //! Keeps a tenant's clock, which measures the age of stored messages and the delays that survive a restart. It follows the wall
 //! clock, but ignores small steps backwards.
 
-use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, CLOCK_TRUSTED_NS_MIN};
 use glocal_core::time::Time;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+
+use crate::limits::CLOCK_AHEAD_NS_MAX;
+
+/// Earliest wall-clock time to which a tenant's clock goes back, in nanoseconds: 2026. Machines without a clock start in 1970.
+const CLOCK_TRUSTED_NS_MIN: u64 = 1_767_225_600_000_000_000;
 
 /// Present time, from both clocks of the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

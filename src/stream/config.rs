@@ -20,10 +20,12 @@ pub use stream::{Discard, Retention, StreamConfig};
 pub(crate) use transform::Transform;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX, STREAM_REQUEST_BYTES_MAX};
+use glocal_core::limits::STREAM_REQUEST_BYTES_MAX;
 use glocal_core::name::{RawFilter, RawName};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use crate::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX};
 
 /// Value of a limit in a configuration that means "none".
 const UNLIMITED: i64 = -1;

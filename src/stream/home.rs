@@ -21,10 +21,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX,
-    STREAM_RETRY_MS, UNSYNCED_MS_MAX,
-};
+use glocal_core::limits::COMMIT_DELAY_MS_MAX;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, SiteName};
@@ -38,6 +35,10 @@ use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Rights, Sites, Step};
 pub use crate::keeper::{Lost, Totals};
 use crate::key::Key;
+use crate::limits::{
+    COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX, STREAM_RETRY_MS,
+    UNSYNCED_MS_MAX,
+};
 use crate::store::{CommitError, DiskUse, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
 
 mod cycle;

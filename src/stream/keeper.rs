@@ -32,7 +32,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use glocal_core::home::EVENT_PREFIX;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{ROW_CACHE_BYTES_MAX, ROW_CACHE_BYTES_MIN, ROW_CACHE_MS, STREAM_RETRY_MS};
 use glocal_core::mqtt::RETAIN_REQUEST;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -41,6 +40,7 @@ use glocal_core::usage::{Figure, Volume};
 use crate::Now;
 use crate::clock::{Clock, earliest};
 use crate::key::Key;
+use crate::limits::{ROW_CACHE_MS, STREAM_RETRY_MS};
 use crate::store::KeyRange;
 
 mod bounds;
@@ -105,6 +105,11 @@ use steps::job::Job;
 use steps::owner::{ConsumerId, Owner, SourceId, StreamId};
 use steps::progress::{MissingRows, Progress, StepError, done};
 use writers::Writers;
+
+/// Memory by which a tenant's cache of stored rows may grow before it is emptied, in bytes.
+const ROW_CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The same limit for a tenant with little memory, in bytes: the rows of one read.
+const ROW_CACHE_BYTES_MIN: u64 = 256 * 1024;
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
 const STEP_COST: u64 = 32;

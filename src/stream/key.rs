@@ -1,7 +1,9 @@
 //! Defines and encodes the keys of *rows*, the key-value pairs in which a tenant's streams, consumers and MQTT sessions are stored.
 
 use bytes::BufMut as _;
-use glocal_core::limits::SCATTERED_ROW_WEIGHT;
+
+/// Weight of a row with a random key, in rows: a checkpoint writes a page for it alone.
+const SCATTERED_ROW_WEIGHT: u64 = 16;
 
 /// Kind of a row: the first part of its key.
 ///

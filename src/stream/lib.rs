@@ -10,6 +10,7 @@ mod cron;
 pub mod home;
 pub mod keeper;
 pub mod key;
+pub mod limits;
 pub mod load;
 pub mod protocol;
 mod rows;

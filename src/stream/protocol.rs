@@ -23,7 +23,7 @@
 //! | it has stored nothing for lack of room, and has room again | it asks with a new number |
 //! | the mirror of a bucket has had no room for long | it asks with a new number and the window [`Request::NO_ROOM`] |
 //! | it has started, or has a new route to the origin | it asks with a number that it has not used lately |
-//! | silence for twice [`COPY_IDLE_MS`](glocal_core::limits::COPY_IDLE_MS) | it repeats the request, with the same number, and keeps the parts that it has |
+//! | silence for twice [`COPY_IDLE_MS`](crate::limits::COPY_IDLE_MS) | it repeats the request, with the same number, and keeps the parts that it has |
 //! | the parts of one batch take long to arrive | it repeats the request, so that the origin keeps the run |
 //! | a refusal | it shows the error, and asks with a new number after a pause |
 //!

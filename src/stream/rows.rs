@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::RESERVE_PERIODS;
 use glocal_core::sender;
 use glocal_core::time::Time;
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
+use crate::limits::RESERVE_PERIODS;
 use crate::protocol::{Erased, Life, Lives, Mode};
 
 mod source;

@@ -5,10 +5,14 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{RANGE_WEIGHT, UNCOUNTED_RANGE_ROWS};
 use glocal_core::name::TenantId;
 
 use crate::key::{Key, Kind};
+
+/// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the reserve.
+const RANGE_WEIGHT: u64 = 4;
+/// Assumed number of rows in a deleted range whose keys do not tell it.
+const UNCOUNTED_RANGE_ROWS: u64 = 64;
 
 /// Database for rows. It has one writer for each tenant: the broker that called [`Store::own`] last.
 pub trait Store: Send + Sync + 'static {

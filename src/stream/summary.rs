@@ -13,16 +13,20 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::hash::Hasher as _;
 
-use glocal_core::limits::{
-    SUMMARY_BLOOM_BYTES_MAX, SUMMARY_GROUPS_MAX, SUMMARY_PATTERNS_BYTES_MAX, SUMMARY_SUBJECTS_BYTES_MAX,
-    SUMMARY_TABLES_BYTES_MAX, SUMMARY_TOKENS_MAX,
-};
 use glocal_core::name::RawFilter;
 use hashbrown::HashMap;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use crate::codec::{Read, Write};
+use crate::limits::{
+    SUMMARY_BLOOM_BYTES_MAX, SUMMARY_GROUPS_MAX, SUMMARY_PATTERNS_BYTES_MAX, SUMMARY_TABLES_BYTES_MAX,
+};
 use crate::rows::Entry;
+
+/// Maximum number of tokens in the different subjects of a summary: one step sorts them all.
+const SUMMARY_TOKENS_MAX: usize = 16 * 1024;
+/// Maximum size of these subjects, in bytes. Searches scan messages with larger ones.
+const SUMMARY_SUBJECTS_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of sequences in a span.
 pub(crate) const SPAN: u64 = 1024;

@@ -9,8 +9,10 @@ use bincode::config::{Config, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
 use glocal_core::access::bundle::{Head, Section};
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
-use glocal_core::limits::{BUNDLE_BYTES_MAX, CERTIFICATE_BYTES_MAX, HEAD_BYTES_MAX, SECTION_BYTES_MAX, TENANTS_MAX};
+use glocal_core::limits::{BUNDLE_BYTES_MAX, CERTIFICATE_BYTES_MAX, HEAD_BYTES_MAX, TENANTS_MAX};
 use glocal_core::name::{NameError, TenantId};
+
+use crate::limits::SECTION_BYTES_MAX;
 
 mod first_layout;
 mod form;

@@ -5,7 +5,7 @@
 //! extension appears at most once, and only in its kinds of frames. A client therefore cannot set an origin, a target
 //! or a sender. Unknown types from [`SKIPPABLE_MIN`] on are skipped, lower ones are refused.
 
-use glocal_core::limits::{NODE_ID_BYTES_MAX, QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
+use glocal_core::limits::{QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
 use glocal_core::name::RawName;
 
 mod builder;
@@ -18,6 +18,7 @@ pub use seal::{Addressee, Seal};
 
 use crate::FrameError;
 use crate::layout::DataKind;
+use crate::limits::NODE_ID_BYTES_MAX;
 
 /// Target brokers. For each target, the queue groups in which it delivers to one member. RELAY only.
 pub const TARGETS: u8 = 1;

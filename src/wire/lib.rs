@@ -40,3 +40,4 @@ extern crate self as glocal_wire;
 #[path = "../core/fixtures.rs"]
 #[expect(dead_code, reason = "these tests need names only")]
 mod fixtures;
+pub mod limits;

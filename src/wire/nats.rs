@@ -9,7 +9,7 @@
 //! allocated for bytes that have not arrived. The result does not depend on the fragmentation of the input. No argument
 //! can inject another line into the output. Callers check subjects and permissions. Payloads are never examined.
 
-use glocal_core::limits::NATS_CONTROL_LINE_BYTES_MAX;
+use crate::limits::NATS_CONTROL_LINE_BYTES_MAX;
 
 pub mod client;
 mod connect;

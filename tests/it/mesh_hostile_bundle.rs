@@ -3,8 +3,8 @@
 //!
 //! tier: complete
 
-use glocal_core::limits::ALLOWED_UPDATES_PER_MINUTE_MAX;
 use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
+use glocal_engine::limits::ALLOWED_UPDATES_PER_MINUTE_MAX;
 use glocal_wire::bundle::Envelope;
 use glocal_wire::control::{AllowedUpdate, BundleNotice, BundlePart};
 

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use glocal_client::{Address, Client, Publish, Scheme, Subscription};
-use glocal_core::limits::{BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, NATIVE_WINDOW_BYTES};
 use glocal_core::name::Class;
+use glocal_node::limits::{BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, NATIVE_WINDOW_BYTES};
 use glocal_node::trust::tls::BRIDGE_SERVER_NAME;
 use quinn::congestion::{Controller, ControllerFactory};
 use tokio::net::UdpSocket;

@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 
-use glocal_core::limits::{HELLOS_MAX, TUNNELS_PER_CONNECTION_MAX};
 use glocal_fabric::pki::LeafKind;
+use glocal_node::limits::{HELLOS_MAX, TUNNELS_PER_CONNECTION_MAX};
 use glocal_wire::control::Control;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -113,7 +113,7 @@ async fn a_broker_holds_few_tunnels_and_their_memory_is_counted() {
         held.push(open(REGION_A).await);
     }
     has(TUNNELS_PER_CONNECTION_MAX).await;
-    assert!(context.shared.tenants().memory().aside() >= held.len() * glocal_core::limits::TUNNEL_BYTES);
+    assert!(context.shared.tenants().memory().aside() >= held.len() * glocal_node::limits::TUNNEL_BYTES);
     soon("the refusal", open(REGION_A).await).await.unwrap();
     held.push(open(REGION_B).await);
     has(TUNNELS_PER_CONNECTION_MAX + 1).await;

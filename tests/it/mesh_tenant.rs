@@ -8,11 +8,12 @@ use glocal_client::{Identity, PemSource, Publish, RequestError};
 use glocal_core::access::bundle::{
     AgentRule, Revocation, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRequest,
 };
-use glocal_core::limits::{TENANT_CHANGES_BURST, TENANT_REQUEST_SECONDS_MAX};
+use glocal_core::limits::TENANT_REQUEST_SECONDS_MAX;
 use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_node::Listening;
+use glocal_node::limits::TENANT_CHANGES_BURST;
 use glocal_wire::bundle::{SignedRequest, decode_answer};
 
 use crate::fixtures::{filter, label};

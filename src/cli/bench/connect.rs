@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use glocal_core::limits::BENCH_CONCURRENCY_MAX;
 use glocal_load::mesh::Outcomes;
 use glocal_load::mesh::sessions::dial_all;
 use glocal_load::spread::{cpu_json, cpu_lines, per_second};
@@ -12,6 +11,9 @@ use serde_json::json;
 use super::link::LinkArgs;
 use super::progress::Progress;
 use super::report::{self, CpuArgs, ReportArgs, runtime};
+
+/// Maximum number of simultaneous handshakes of one measurement.
+const BENCH_CONCURRENCY_MAX: u16 = 1_024;
 
 const EXAMPLES: &str = "\
 Examples:

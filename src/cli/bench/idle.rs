@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use glocal_core::limits::BENCH_SESSIONS_MAX;
 use glocal_load::mesh::sessions::Idle;
 use serde_json::json;
 
@@ -13,6 +12,9 @@ use super::progress::Progress;
 use super::report::{self, ReportArgs, check_process, runtime};
 use crate::units::seconds;
 use crate::{WithHint as _, usage};
+
+/// Maximum number of sessions of one measurement: each takes a file descriptor, and a port at each end.
+const BENCH_SESSIONS_MAX: u32 = 50_000;
 
 const EXAMPLES: &str = "\
 Examples:

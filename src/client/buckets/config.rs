@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use glocal_core::limits::{BUCKET_HISTORY_MAX, BUCKET_NAME_BYTES_MAX};
+use glocal_core::limits::BUCKET_HISTORY_MAX;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::BucketError;
+use crate::limits::BUCKET_NAME_BYTES_MAX;
 use crate::streams::{CopyInfo, Source, StreamConfig, StreamInfo, nanos};
 
 /// Contents of a bucket. Each kind has its own names.

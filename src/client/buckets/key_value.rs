@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use glocal_core::headers::Headers;
 use glocal_core::jetstream::ErrorKind;
-use glocal_core::limits::{BUCKET_BATCH_MAX, HEADERS_BYTES_MAX};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::name::{RawFilter, RawName};
 use serde_json::json;
 
@@ -16,6 +16,7 @@ use super::names::{NameSource, Names};
 use super::reader::{Reader, Selection, Step, WatchFrom};
 use super::{Bucket, BucketConfig, BucketError, BucketInfo, with_header};
 use crate::error::{RequestError, StreamError};
+use crate::limits::BUCKET_BATCH_MAX;
 use crate::message::Publish;
 use crate::stored::StoredMessage;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use glocal_core::jetstream::ErrorKind;
-use glocal_core::limits::{BUCKET_BATCH_MAX, OBJECT_CHUNK_BYTES, OBJECT_LINKS_MAX, RAW_BYTES_MAX};
+use glocal_core::limits::{OBJECT_CHUNK_BYTES, RAW_BYTES_MAX};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -28,9 +28,13 @@ pub use upload::Upload;
 use super::names::{NameSource, Names};
 use super::reader::{Reader, Selection, WatchFrom};
 use super::{Bucket, BucketError, BucketInfo, with_header};
+use crate::limits::BUCKET_BATCH_MAX;
 use crate::message::Publish;
 use crate::stored::StoredMessage;
 use crate::streams::Streams;
+
+/// Maximum number of links that a get follows. Clients refuse to link to a link, but a target can become one.
+const OBJECT_LINKS_MAX: usize = 8;
 
 /// An open bucket of objects; see [`crate::Streams::object_store`]. A mirror answers reads itself, and sends changes to its origin.
 /// While it is known to lack contents, lists and reads that find nothing fail with [`BucketError::Incomplete`].

@@ -8,13 +8,13 @@
 use std::time::{Duration, SystemTime};
 
 use glocal_core::jetstream::{ErrorKind, StatusLine};
-use glocal_core::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::life::{Life, Point};
 use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
+use crate::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use crate::progress::Deadline;
 use crate::request::token;
 use crate::stored::StoredMessage;

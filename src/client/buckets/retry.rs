@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use glocal_core::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use tokio::time::Instant;
 
 use super::BucketError;
 use crate::Client;
 use crate::error::{RequestError, StreamError};
+use crate::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use crate::streams::Streams;
 
 /// Time for which one step of a long operation is repeated. It begins with the step's first failure.

@@ -2,8 +2,10 @@
 //! certificate.
 
 use glocal_core::access::identity::leaf_name;
-use glocal_core::limits::FOREIGN_ISSUER_BYTES_MAX;
 use glocal_core::text::printable;
+
+/// Longest name of a foreign certificate's issuer in a message, in bytes. A stranger chooses it.
+const FOREIGN_ISSUER_BYTES_MAX: usize = 200;
 
 /// A server's certificate that no fabric has issued. The handshake has ended before the client sent a token or a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,12 +5,14 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use glocal_core::limits::PROXY_PASSWORD_BYTES_MAX;
 use glocal_core::name::HostPort;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::refusal::LastRefusal;
 use super::{DialError, exceptions};
+
+/// Maximum size of the file with a proxy's password, in bytes. Proxies refuse longer heads.
+const PROXY_PASSWORD_BYTES_MAX: u64 = 4_096;
 
 /// Port of a URL without one (RFC 9110, section 4.2.1).
 const HTTP_PORT: u16 = 80;

@@ -4,12 +4,12 @@ use std::io;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_core::limits::PROXY_HEAD_BYTES_MAX;
 use glocal_core::name::check_host;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::{DialError, Proxy};
+use crate::limits::PROXY_HEAD_BYTES_MAX;
 
 /// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a log.
 const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Negotiate", "NTLM"];

@@ -95,7 +95,7 @@ async fn each_answer_of_a_proxy_names_its_obstacle() {
     assert!(matches!(error, DialError::Forbidden { .. }) && error.is_lasting());
     let error = obstacle("", "HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
     assert!(matches!(error, DialError::ProxyStatus { status: 503, .. }) && !error.is_lasting());
-    let endless = format!("HTTP/1.1 200 OK\r\nVia: {}\r\n\r\n", "x".repeat(glocal_core::limits::PROXY_HEAD_BYTES_MAX));
+    let endless = format!("HTTP/1.1 200 OK\r\nVia: {}\r\n\r\n", "x".repeat(crate::limits::PROXY_HEAD_BYTES_MAX));
     for answer in ["", "HTTP/1.1 200 OK\r\n", "SSH-2.0-x\r\n", "HTTP/1.1 OK\r\n\r\n", &endless] {
         assert!(matches!(obstacle("", answer).await, DialError::NotAProxy { .. }), "{answer}");
     }

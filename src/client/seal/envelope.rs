@@ -7,13 +7,14 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::{BufMut as _, Bytes};
 use glocal_core::format;
-use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX, SEALED_RECIPIENTS_MAX};
+use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX};
 use glocal_core::time::UnixTime;
 use glocal_pki::wrap::{self, Secret, UnwrappingKey, WRAPPED_BYTES, WrappingKey};
 use rustls::sign::Signer;
 use rustls_pki_types::CertificateDer;
 
 use super::error::{OpenError, SealError};
+use crate::limits::SEALED_RECIPIENTS_MAX;
 
 /// First bytes of an envelope. The last one is the version.
 const MAGIC: &[u8] = b"GLOCALE1";

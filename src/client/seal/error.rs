@@ -4,9 +4,9 @@ use std::fmt;
 
 use glocal_core::deny::Escaped;
 use glocal_core::format::UPGRADE_HINT;
-use glocal_core::limits::{SEALED_AGE_SECONDS_MAX, SEALED_RECIPIENTS_MAX};
 
 use crate::error::ConnectError;
+use crate::limits::{SEALED_AGE_SECONDS_MAX, SEALED_RECIPIENTS_MAX};
 
 /// Error of sealing a message, or of reading the files for it.
 #[derive(Debug, thiserror::Error)]

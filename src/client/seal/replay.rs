@@ -7,12 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::access::identity::KeyId;
-use glocal_core::limits::{SEALED_AGE_SECONDS_MAX, SEALED_IDS_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 
 use super::envelope::Id;
 use super::error::OpenError;
+use crate::limits::SEALED_AGE_SECONDS_MAX;
+
+/// Maximum number of ids of sealed messages that a recipient remembers for one sender: those of five minutes at 6,990 messages/s, in
+/// about 130 MB. All senders together have an eighth more.
+const SEALED_IDS_MAX: usize = 2 * 1024 * 1024;
 
 /// Number of ids that a sender and its tenant together may hold for each free place.
 const HELD_PER_FREE: usize = 16;

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use glocal_core::limits::CHANGE_LINES_PER_SECOND;
 use glocal_core::time::UnixTime;
 use glocal_fabric::FileError;
 use glocal_fabric::apply::now;
@@ -17,6 +16,9 @@ use glocal_node::os::user;
 use serde::{Deserialize, Serialize};
 
 use super::{Directory, write};
+
+/// Maximum number of lines in a second that the controller logs for local commands. They must not fill the queue of the log.
+const CHANGE_LINES_PER_SECOND: usize = 1_000;
 
 const CHANGES: &str = "changes";
 const DONE: &str = "json";

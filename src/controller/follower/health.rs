@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{HEALTH_LOOK_MS_MIN, HEALTH_RENAMING_MS_MIN, HEALTH_REWORDING_MS_MIN};
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Controller, EnrollError};
@@ -13,8 +12,15 @@ use glocal_node::context::Context;
 use glocal_node::controller::health::{Health, Problem, Reason};
 use glocal_node::ops::problems::{self, Report};
 
+/// Shortest time between two looks of a broker at its own problems, and so between two reports, in milliseconds.
+const HEALTH_LOOK_MS_MIN: u64 = 5_000;
+/// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep growing.
+const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
+/// The same for a report that names other clients, in milliseconds. The controller must know of a refused client within two minutes.
+const HEALTH_RENAMING_MS_MIN: u64 = 60_000;
+
 const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
-const PAUSE_MAX: Duration = Duration::from_millis(glocal_core::limits::HEALTH_LOOK_MS_MAX);
+const PAUSE_MAX: Duration = Duration::from_millis(crate::limits::HEALTH_LOOK_MS_MAX);
 const BACKOFF: Backoff<Duration> = Backoff { first: super::LOOK, longest: PAUSE_MAX };
 /// Ratio of the pause to the time that a health check takes. So a broker with many tenants checks less often.
 const PAUSE_FACTOR: u32 = 50;

@@ -8,19 +8,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{
-    USAGE_RECORD_BYTES_MAX, USAGE_SAMPLE_MS, USAGE_UPLOAD_BYTES_PER_SECOND, USAGE_UPLOAD_RECORDS_MAX,
-};
+use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::usage::{Day, Ending, Heading};
 use glocal_enroll::{Controller, EnrollError, api};
 use glocal_node::context::Context;
 use glocal_node::usage::Shelf;
 
 use super::kept::Kept;
+use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
+
+/// Average rate at which a broker repeats the record of the present day, in bytes per second.
+const USAGE_UPLOAD_BYTES_PER_SECOND: u64 = 500;
 
 /// Interval at which the broker looks at its files.
 const LOOK: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
-const PAUSE_MAX: Duration = Duration::from_secs(glocal_core::limits::USAGE_RETRY_SECONDS_MAX);
+const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::USAGE_RETRY_SECONDS_MAX);
 
 /// What the controller has.
 #[derive(Default)]

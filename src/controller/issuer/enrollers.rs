@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::identity::{KeyId, LeafName};
-use glocal_core::limits::RENEWAL_GRACE_SECONDS;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
@@ -18,6 +17,7 @@ use super::retired::place_of;
 use super::{Issuer, Refusal};
 use crate::directory::agents;
 use crate::directory::tokens::{self, Enroller, Record};
+use crate::limits::RENEWAL_GRACE_SECONDS;
 
 /// The controller's knowledge about one key of a client.
 #[derive(Default)]

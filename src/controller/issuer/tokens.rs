@@ -2,9 +2,7 @@
 //!
 //! A revocation does not touch tokens. Each use compares the token with the bundle instead, so it does not matter who has revoked.
 
-use glocal_core::limits::{
-    TENANT_TOKEN_USES_MAX, TENANT_TOKENS_MAX, TOKEN_RECORD_SECONDS, TOKEN_SECONDS_MAX, TOKEN_USES_MAX,
-};
+use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::api::{CreatedToken, Extras, Purpose, TokenInfo};
@@ -19,6 +17,15 @@ use glocal_fabric::words::some;
 use super::{Issuer, Refusal};
 use crate::directory::tokens::{self, Creator, Record, Terms};
 use crate::names::{Holder, holder_of};
+
+/// Time for which the record of an expired token is kept, in seconds. It lists the agents that the token has enrolled.
+const TOKEN_RECORD_SECONDS: i64 = 90 * 86_400;
+/// Maximum number of uses of one token. Each use counts the earlier ones.
+const TOKEN_USES_MAX: u32 = 10_000;
+/// Maximum number of recorded tokens by the administrators of one tenant. It bounds their part of the controller's disk.
+const TENANT_TOKENS_MAX: usize = 5_000;
+/// Maximum number of uses of all these tokens together.
+const TENANT_TOKEN_USES_MAX: u64 = 20_000;
 
 /// State of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,9 +7,7 @@
 use std::time::Duration;
 
 use glocal_core::access::identity::leaf_name;
-use glocal_core::limits::{
-    ENROLL_REQUEST_BYTES_MAX, TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS,
-};
+use glocal_core::limits::{TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::usage::{By, Day};
 use glocal_enroll::api::{Extras, NewToken, Purpose, Reach};
@@ -24,6 +22,7 @@ use crate::Directory;
 use crate::directory::reports;
 use crate::directory::tokens::Creator;
 use crate::issuer::{Issuer, Refusal};
+use crate::limits::ENROLL_REQUEST_BYTES_MAX;
 
 /// The sender of a request.
 struct Administrator {

@@ -2,7 +2,6 @@
 //! for.
 
 use bytes::Bytes;
-use glocal_core::limits::ENROLL_REQUEST_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_core::time::Time;
 use glocal_enroll::est;
@@ -15,6 +14,7 @@ use rustls_pki_types::CertificateDer;
 use super::call::{Call, Response, json, respond};
 use super::queues::Queue;
 use crate::issuer::{Issuer, Refusal};
+use crate::limits::ENROLL_REQUEST_BYTES_MAX;
 
 /// Time for which the answer with all CAs is used again, in milliseconds.
 const AUTHORITIES_MS: u64 = 2_000;

@@ -7,12 +7,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use glocal_core::limits::{ENROLL_CONNECTIONS_MAX, ENROLL_QUEUE_REQUESTS_MAX};
 use glocal_core::name::{NodeId, TenantId};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::issuer::Refusal;
+use crate::limits::ENROLL_CONNECTIONS_MAX;
+
+/// Maximum number of requests in one queue of the controller: for example the enrolments of one tenant, or its renewals. A tenant
+/// thus holds only a part of the connections, and the last request is answered within its time limit.
+const ENROLL_QUEUE_REQUESTS_MAX: usize = 64;
 
 /// Name of a queue. A tenant has several, so that a leaked token stops neither its renewals nor its administrators.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

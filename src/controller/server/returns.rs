@@ -4,13 +4,17 @@
 
 use std::time::Duration;
 
-use glocal_core::limits::{RETURNED_BUNDLE_BYTES_MAX, RETURNED_BUNDLE_PAUSE_MS};
 use glocal_node::trust::{read_bundle, unix_now};
 
 use super::call::{Call, Response, json};
 use super::queues::Queue;
 use crate::directory::ChangeError;
 use crate::issuer::Refusal;
+
+/// Largest bundle that a broker gives back to a restored controller, in bytes. The controller holds one of each broker in memory.
+const RETURNED_BUNDLE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Pause before the controller reads such a bundle, in milliseconds. Each makes it read its own, so a broker must not send many.
+const RETURNED_BUNDLE_PAUSE_MS: u64 = 500;
 
 /// Takes what a bundle has beyond the one in force. Answers with true if that was anything.
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 use glocal_core::name::NodeId;
 use glocal_core::usage::{Day, Record, split_records};
 use glocal_fabric::FileError;
@@ -17,6 +16,7 @@ use super::call::{Call, Response, json};
 use super::queues::{Queue, Turn};
 use crate::directory::served;
 use crate::issuer::{Issuer, Refusal};
+use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 
 /// Pause before each request. Those of one broker take turns, so it can cause at most two in a second.
 const PAUSE: Duration = Duration::from_millis(500);

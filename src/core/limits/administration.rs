@@ -13,16 +13,10 @@ pub const TENANT_REQUEST_BYTES_MAX: usize = 2 * TENANT_PART_BYTES_MAX;
 pub const TENANT_REQUEST_SECONDS_MAX: i64 = 300;
 /// Pause of the re-signer after each request of a tenant, in milliseconds: the check of a signature takes much less.
 pub const TENANT_REQUEST_PAUSE_MS: u64 = 100;
-/// Number of changes that one tenant may make at once.
-pub const TENANT_CHANGES_BURST: u64 = 5;
 /// Maximum number of new revocations in a refused change that does not count. The controller looks each name up on its disk.
 pub const TENANT_FREE_REVOCATIONS_MAX: usize = 100;
-/// Time in which a tenant earns one further change, in seconds: each one spreads to all brokers.
-pub const TENANT_CHANGE_SECONDS: u64 = 60;
 /// Least pause between two bundles with changes of tenants, in milliseconds. Changes that arrive meanwhile share the next bundle.
 pub const TENANT_CHANGES_MS_MIN: u64 = 2_000;
-/// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle first.
-pub const TENANT_CHANGES_SETTLE_MS: u64 = 5_000;
 /// Distance between the versions that an operator signs. The versions between them are for the re-signer, which renews a bundle at
 /// most twice a day. A power of ten keeps both counts readable.
 pub const BUNDLE_VERSION_STEP: u64 = 1_000_000;

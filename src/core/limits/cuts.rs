@@ -8,9 +8,3 @@ pub const STREAM_SUBJECTS_REMEMBERED_MAX: usize = 4_096;
 /// Time after its last presence record from which a home announces a change of its subjects with a new record, in milliseconds.
 /// Brokers follow the home for twice as long after each record, so they get earlier changes anyway.
 pub const PRESENCE_REPEAT_MS: u64 = super::PUBLISHER_IDLE_MS / 2;
-/// Shortest time between two notices that tell a client that its unacknowledged publishes have missed a broker, in milliseconds.
-pub const UNREACHED_NOTICE_MS: u64 = 250;
-/// Shortest time between two writes of the remembered subjects to disk, in milliseconds.
-pub const STREAM_SUBJECTS_WRITE_MS: u64 = 200;
-/// Maximum size of the file with the remembered subjects, in bytes.
-pub const STREAM_SUBJECTS_FILE_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -31,19 +31,9 @@ pub const FAR_CACHES_FREE_PARTS: usize = 3;
 pub const REPLY_ROUTES_RESERVED_PARTS: usize = 8;
 /// Memory of one unfinished handshake over TCP, in bytes: TLS keeps up to 64 KiB of an unfinished message.
 pub const TCP_HANDSHAKE_BYTES: usize = 80 * 1024;
-/// The same over QUIC, which adds the state of a connection and its buffers.
-pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
-/// Maximum time for which a refused QUIC connection keeps its place and repeats the reason, in milliseconds.
-pub const QUIC_REFUSAL_MS: u64 = 1_000;
 /// Divisor of a node's memory: the handshakes of a listener may take that part even if no memory is free.
 pub const HANDSHAKES_NODE_PARTS: usize = 32;
 /// Number of unfinished handshakes that a listener allows with any memory.
 pub const HANDSHAKES_MIN: usize = 16;
 /// Memory of one lane of a sealed tenant from one origin, in bytes: its replay window and its derived key.
 pub const SEALED_LANE_RESERVED_BYTES: usize = 9 * 1024;
-/// Divisor of a node's memory: its store takes at most that part.
-pub const STORE_NODE_PARTS: usize = 8;
-/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are finished.
-pub const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running commits and reads.
-pub const STORE_CACHES: usize = 2;

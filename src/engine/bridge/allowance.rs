@@ -8,12 +8,12 @@
 use std::collections::{HashSet, VecDeque};
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{ALLOWED_UPDATES_MAX, ALLOWED_UPDATES_PER_MINUTE_MAX};
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
 use glocal_wire::control::{AllowedApplied, AllowedSet, AllowedUpdate};
 
 use crate::bridge::handshake::{HandshakeError, Mac, PeerSet, in_parts};
+use crate::limits::{ALLOWED_UPDATES_MAX, ALLOWED_UPDATES_PER_MINUTE_MAX};
 
 const MINUTE_MS: u64 = 60_000;
 

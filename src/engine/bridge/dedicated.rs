@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::TENANT_CONNECTION_MS_MAX;
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
+
+use crate::limits::TENANT_CONNECTION_MS_MAX;
 
 /// State of the tenants' connections of one bridge, for routing.
 #[derive(Debug)]

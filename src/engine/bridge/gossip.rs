@@ -16,11 +16,13 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::access::bundle::{Holding, SectionDigest, SignedHead};
-use glocal_core::limits::{BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX, BUNDLE_TRANSFER_MS_MAX};
+use glocal_core::limits::{BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX};
 use glocal_core::name::{Label, TenantId};
 use glocal_core::time::Time;
 use glocal_wire::bundle::Envelope;
 use glocal_wire::control::{BundleGet, BundleNotice, BundlePart, Control, SectionOffer};
+
+use crate::limits::BUNDLE_TRANSFER_MS_MAX;
 
 /// Reason to close a bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

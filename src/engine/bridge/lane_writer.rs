@@ -9,7 +9,7 @@
 use bytes::{Bytes, BytesMut};
 use glocal_core::hash::fnv1a;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{BRIDGE_STREAMS, LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
+use glocal_core::limits::BRIDGE_STREAMS;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::Lanes as _;
@@ -20,6 +20,7 @@ use glocal_wire::control::FEATURE_DELTAS;
 use glocal_wire::slice::{DeltaWriter, OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
 use hashbrown::HashMap;
 
+use crate::limits::{LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
 use crate::shared::Shared;
 use crate::shared::link::{EdgeLanes, Link};
 

@@ -10,11 +10,12 @@
 
 use glocal_core::limits::{
     BRIDGE_STREAMS, CALM_PATH_DEAD_MS_MIN, CALM_PROBE_MS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS,
-    LIVENESS_GAP_MS_MAX, METERED_IDLE_MS_MAX, METERED_PROBE_MS, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS,
-    PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
+    METERED_IDLE_MS_MAX, METERED_PROBE_MS, PATH_PROBE_MS, SILENT_MS_MIN, SILENT_ROUND_TRIPS,
 };
 use glocal_core::mesh::edge::Pace;
 use glocal_core::time::Time;
+
+use crate::limits::{LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS};
 
 /// Time for a probe if packets were lost since it was written, in round trips. A full buffer can drop the same data many
 /// times in a row, and the peer cannot read past the gap.

@@ -3,8 +3,10 @@
 //!
 //! A patch is one frame of Zstandard with the base as its prefix. It proves nothing: the receiver verifies the restored bytes.
 
-use glocal_core::limits::BUNDLE_PATCHED_BYTES_MAX;
 use zstd_safe::{CCtx, CParameter, DCtx};
+
+/// Maximum size of a head, section or bundle file that travels as a patch, in bytes. Making one takes a few milliseconds then.
+const BUNDLE_PATCHED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The window holds a base and a new version of the largest size.
 const WINDOW_LOG: u32 = (2 * BUNDLE_PATCHED_BYTES_MAX).ilog2();

@@ -2,11 +2,21 @@
 //! tunnel.
 
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{
-    DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN,
-    TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX, UDP_SHORT_LIFE_MS, UDP_SHORT_LIVES_MAX, UDP_TRIAL_MS_MAX, UDP_TRIAL_MS_MIN,
-};
+use glocal_core::limits::{DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX};
 use glocal_core::time::Time;
+
+use crate::limits::{TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX};
+
+/// First pause before an edge is dialled again, in milliseconds.
+const REDIAL_MS_MIN: u64 = 100;
+/// Lifetime below which a bridge over UDP that falls silent counts as cut by a firewall, in milliseconds.
+const UDP_SHORT_LIFE_MS: u64 = 30_000;
+/// Number of such bridges in a row after which dials try the tunnel first.
+const UDP_SHORT_LIVES_MAX: u32 = 3;
+/// Time after which a bridge in a tunnel first tries UDP again, in milliseconds. It doubles with each trial.
+const UDP_TRIAL_MS_MIN: u64 = 5_000;
+/// Longest time between two such trials, in milliseconds.
+const UDP_TRIAL_MS_MAX: u64 = 240_000;
 
 const REDIAL_MS: Backoff<u64> = Backoff { first: REDIAL_MS_MIN, longest: REDIAL_MS_MAX };
 const TUNNEL_PREFERENCE_MS: Backoff<u64> = Backoff { first: TUNNEL_FIRST_MS, longest: TUNNEL_FIRST_MS_MAX };

@@ -10,7 +10,7 @@ use glocal_core::access::bundle::GrantAccess;
 use glocal_core::call::{AnswerName, is_answer};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::guard::{Guard, off};
-use glocal_core::limits::{WORK_KEPT, WORK_TABLE_NODE};
+use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::Destination;
 use glocal_core::sender;
@@ -19,6 +19,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
+use crate::limits::WORK_KEPT;
 use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::calls::Call;

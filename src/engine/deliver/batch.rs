@@ -6,10 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{
-    BATCH_BYTES_MAX, CHUNK_BYTES_MAX, PUBLISHER_LOOK_MS, QUEUED_FRAME_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN,
-    WORK_EDGE_COPY, WORK_NAMED, WORK_SESSION_COPY,
-};
+use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, NameForm};
 use glocal_core::queue::sched::Pushed;
@@ -20,6 +17,9 @@ use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use crate::deliver::loss_report;
+use crate::limits::{
+    BATCH_BYTES_MAX, CHUNK_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN, WORK_EDGE_COPY, WORK_NAMED, WORK_SESSION_COPY,
+};
 use crate::message::encoder::{self, Encoded, Scratch};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
@@ -38,6 +38,9 @@ pub(crate) use prepared::Prepared;
 pub(crate) use prepared::testing;
 use room::Room;
 use targets::{Target, Targets};
+
+/// Interval at which a waiting publisher checks the lane again, in milliseconds: the lane does not run empty in that time.
+const PUBLISHER_LOOK_MS: u64 = 1;
 
 /// Frames collected for many targets.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use glocal_core::home::HomeGroup;
 use glocal_core::home_broker::HomeBroker;
-use glocal_core::limits::{WORK_DECISION, WORK_FOUND, WORK_KEPT};
+use glocal_core::limits::WORK_FOUND;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::session_group;
 use glocal_core::name::{Class, Destination, QueueGroup, RawName};
@@ -21,6 +21,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::publish::{TargetBroker, publish_to_broker, queue_for_broker};
+use crate::limits::{WORK_DECISION, WORK_KEPT};
 use crate::message::record::Record;
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};

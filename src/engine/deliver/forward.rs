@@ -1,7 +1,7 @@
 //! Forwards a message to other brokers. It groups them by next hop, and makes one copy for each *edge*, the link to a neighbouring broker.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{TARGETS_BYTES_MAX, TARGETS_MAX};
+use glocal_core::limits::TARGETS_MAX;
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::{Confined, Routes};
 use glocal_core::time::Time;
@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::confined::{may_enter, note_request};
+use crate::limits::TARGETS_BYTES_MAX;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 

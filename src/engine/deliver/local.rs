@@ -9,7 +9,6 @@ use glocal_core::call::is_answer;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
-use glocal_core::limits::WORK_GROUP_NAMED;
 use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
@@ -22,6 +21,9 @@ use crate::deliver::queued::{marked_takers, takes_from_store};
 use crate::message::matches::Pause;
 use crate::message::{Full, Message, encoder};
 use crate::shared::flows::LocalDelivery;
+
+/// Work of a queue group that a frame of another broker names, in units, without the copy for its member.
+const WORK_GROUP_NAMED: u32 = 60;
 
 /// Subscriptions of one session that get a message in one step.
 pub(crate) struct Piece<'f> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{CONTROL_BYTES_MAX, HOPS_MAX};
+use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::queue::sched::{AckedFlow, CumulativeAck, Order, Pushed, QueuedFrame};
@@ -18,6 +18,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::{Control, Delivered, LossQuery, Routed};
 
+use crate::limits::HOPS_MAX;
 use crate::message::encoder::append;
 use crate::shared::Shared;
 use crate::shared::link::Handles;

@@ -52,7 +52,8 @@ impl Driver {
 mod tests {
     use std::sync::Arc;
 
-    use glocal_core::limits::{CALL_MS, CALLS_FREED_PER_CALL, SWEPT_ENTRIES_MAX};
+    use crate::limits::{CALL_MS, CALLS_FREED_PER_CALL};
+    use glocal_core::limits::SWEPT_ENTRIES_MAX;
     use glocal_core::name::{OwnedName, RawName};
 
     use super::*;

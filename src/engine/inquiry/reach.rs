@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS, Section};
-use glocal_core::limits::{INQUIRY_TENANTS_MAX, TRACE_LISTED_MAX};
 use glocal_core::name::{Class, Label, NodeId};
 use glocal_core::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::{INQUIRY_TENANTS_MAX, TRACE_LISTED_MAX};
 use crate::shared::Shared;
 
 /// Brokers of a tenant, as one of them sees them.

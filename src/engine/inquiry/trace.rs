@@ -19,7 +19,6 @@ use glocal_core::deny::Deny;
 use glocal_core::home::{HomeGroup, is_request};
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::inquiry::is_inquiry;
-use glocal_core::limits::TRACE_LISTED_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, NodeId, RawName};
@@ -35,6 +34,7 @@ use super::reach::{Edges, cuts};
 use super::usage::{session_name, shown_filter};
 use super::{Asker, Rank, agent_name};
 use crate::deliver::home::{HomeCopy, Taker};
+use crate::limits::TRACE_LISTED_MAX;
 use crate::session::nats::USER_INFO;
 use crate::shared::Shared;
 

@@ -15,14 +15,20 @@
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use glocal_core::limits::{
-    CACHE_BYTES_FREE, CACHE_BYTES_MAX, CACHE_DROPPED_BYTES_MAX, CACHE_ENTRIES_AT_ONCE, CACHE_ENTRIES_MAX,
-    CACHE_FORGOTTEN_MAX, WORK_FORGOTTEN,
-};
+use glocal_core::limits::CACHE_BYTES_FREE;
 use glocal_core::quota::memory::{Account, Owner, Reserved, Trim as _};
 use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
 use hashbrown::{DefaultHashBuilder, HashTable};
+
+use crate::limits::{CACHE_BYTES_MAX, CACHE_ENTRIES_AT_ONCE, CACHE_ENTRIES_MAX};
+
+/// Maximum number of cache entries that are evicted for a new one. If that is not enough, all are.
+const CACHE_FORGOTTEN_MAX: usize = 64;
+/// Memory of the largest cache entry that is dropped at once, in bytes. A larger one is dropped over several turns.
+const CACHE_DROPPED_BYTES_MAX: usize = 64 * 1024;
+/// Work of a cache entry that is evicted, in units, without the subscriptions in it.
+const WORK_FORGOTTEN: u32 = 15;
 
 /// Cached value.
 pub(crate) trait Value {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::access::identity::Role;
-use glocal_core::limits::SHARED_PAYLOAD_BYTES_MIN;
 use glocal_core::name::NameForm;
 use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
 use glocal_core::sender;
@@ -15,6 +14,7 @@ use glocal_wire::data::{DataHead, DataKind, DataTemplate, TailLengths};
 use glocal_wire::ext::ExtBuilder;
 use glocal_wire::nats::MsgTemplate;
 
+use crate::limits::SHARED_PAYLOAD_BYTES_MIN;
 use crate::message::record::RecordTemplate;
 use crate::message::{Body, Message, Plain, TargetGroups};
 

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{LIST_PARTS, WORK_DECISION};
 use glocal_core::name::{Class, OwnedName, RawName};
 use glocal_core::queue::claims::{Claim, Claims};
 use glocal_core::queue::session::{Dialect, SessionHandle};
@@ -18,7 +17,12 @@ use glocal_core::quota::work::Work;
 use glocal_core::table::{Found, Match, Table};
 use glocal_core::tenant::Tenant;
 
+use crate::limits::WORK_DECISION;
 use crate::message::cache::{Cache, Key, Value};
+
+/// Divisor of a tenant's reserved memory for the largest list of its subscriptions. A search that takes several turns reserves
+/// that much.
+const LIST_PARTS: usize = 4;
 
 /// Reason why the subscribers are not known yet. The search continues at the next request for the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,8 +4,9 @@
 //! connection that has resumed the session. So publishers write records, and the session's own machine turns them into packets.
 
 use bytes::{Buf as _, BufMut, BytesMut};
-use glocal_core::limits::MQTT_NARROWED_MAX;
 use glocal_wire::mqtt::{Options, Qos, names};
+
+use crate::limits::MQTT_NARROWED_MAX;
 
 /// Size of the block of subscription numbers for one MQTT topic filter. A filter needs several, because `a/#` is two subject filters, and
 /// the allow rules can split each of these. A block begins at a multiple of this size.

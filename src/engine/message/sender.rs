@@ -6,13 +6,15 @@ use std::sync::{Arc, OnceLock, Weak};
 use glocal_core::access::identity::{Credential, Principal, plain_uid};
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::DELIVERED_SENDERS_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Label, TenantId};
 use glocal_core::quota::memory::Trim as _;
 use glocal_wire::control::AnnounceSender;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+
+/// Maximum number of remote senders whose last delivered sequence number a node remembers over all edges.
+const DELIVERED_SENDERS_MAX: usize = 262_144;
 
 /// Value of [`Principal::uid`] without a certificate.
 const NO_CERTIFICATE: &str = "-";

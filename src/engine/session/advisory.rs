@@ -18,7 +18,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{ADVISORIES_PER_SECOND, SESSION_ADVISORIES_BYTES_MAX};
 use glocal_core::name::{Class, Label};
 use glocal_core::queue::inbox::{Inbox, Lanes};
 use glocal_core::quota::memory::{Charge, Trim as _};
@@ -27,6 +26,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use hashbrown::HashMap;
 
+use crate::limits::{ADVISORIES_PER_SECOND, SESSION_ADVISORIES_BYTES_MAX};
 use crate::session::client::Effects;
 use crate::session::event::Event;
 use crate::shared::Shared;

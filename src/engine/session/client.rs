@@ -10,7 +10,6 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
-use glocal_core::limits::{TURN_REPLIES_BYTES_MAX, WORK_OPERATION};
 use glocal_core::mqtt::session_group;
 use glocal_core::name::{Class, Filter, QueueGroup};
 use glocal_core::policy::Read;
@@ -27,6 +26,7 @@ use crate::deliver::publish::Progress;
 use crate::deliver::queued::MqttFacts;
 use crate::deliver::reliable;
 use crate::driver::Command;
+use crate::limits::WORK_OPERATION;
 use crate::message::matches::MatchCache;
 use crate::message::queued::Copies;
 use crate::message::sender::Sender;
@@ -52,6 +52,10 @@ use cache::Resolution;
 pub(crate) use identity::Identity;
 use publishing::Publishes;
 use quota::PublishQuota;
+
+/// Size of answers to a client after which its turn ends, in bytes: a client that does not read them must not cause
+/// many more.
+const TURN_REPLIES_BYTES_MAX: usize = 8 * 1024;
 
 /// Results of a session machine, which its caller must carry out.
 #[derive(Debug, Default)]

@@ -18,10 +18,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::home::{HomeGroup, may_be_stored, push_group, subject_takes};
-use glocal_core::limits::{
-    GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_HELD_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, HOME_OUTBOX_BYTES_MAX,
-    HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, TRANSIT_WAIT_MS_MAX, WORK_KEPT, WORK_PUBLISH,
-};
+use glocal_core::limits::{GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, TRANSIT_WAIT_MS_MAX};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, Filter, QueueGroup, RawFilter, RawName, SiteName};
@@ -39,6 +36,9 @@ use crate::deliver::home::deliver;
 use crate::deliver::publish::{TargetBroker, publish_to_broker};
 use crate::deliver::reliable;
 use crate::driver::Command;
+use crate::limits::{
+    HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_SEND_WORK_MAX, WORK_KEPT, WORK_PUBLISH,
+};
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;

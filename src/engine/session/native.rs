@@ -11,9 +11,7 @@ use bytes::{Bytes, BytesMut};
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::limits::{
-    CONTROL_BYTES_MAX, QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
-};
+use glocal_core::limits::{CONTROL_BYTES_MAX, QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX};
 use glocal_core::name::Class;
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::rate::Admission;
@@ -28,6 +26,7 @@ use glocal_wire::data::{DataFrame, DataKind, PlainPublish};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
 use crate::driver::Command;
+use crate::limits::{WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION};
 use crate::message::Body;
 use crate::message::encoder::append;
 use crate::session::client::{Client, Identity, Outgoing, Published, Unpublished};

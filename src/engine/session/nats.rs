@@ -14,10 +14,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::jetstream::API_LEVEL;
-use glocal_core::limits::{
-    HEADERS_BYTES_MAX, NATS_CONNECT_MS_MAX, SESSION_SUBSCRIPTIONS_MAX, WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION,
-    WORK_TABLE_NODE, WORK_USER_INFO,
-};
+use glocal_core::limits::{HEADERS_BYTES_MAX, SESSION_SUBSCRIPTIONS_MAX, WORK_TABLE_NODE};
 use glocal_core::name::{Class, Label, REPLY_TOKEN, RawName};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::work::Work;
@@ -28,12 +25,18 @@ use glocal_wire::nats::{
 };
 
 use crate::driver::Command;
+use crate::limits::{WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION};
 use crate::message::Body;
 use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
 use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
 mod streams;
+
+/// Time that a NATS client has for its CONNECT, in milliseconds: the usual value of NATS.
+const NATS_CONNECT_MS_MAX: u64 = 2_000;
+/// Work of a request of a NATS client for its own account, in units.
+const WORK_USER_INFO: u32 = 700;
 
 /// Server version in INFO. Clients derive features from it. Each feature up to this version works, or is refused by name.
 const ADVERTISED_VERSION: &str = "2.14.0";

@@ -19,10 +19,7 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{END_PREFIX, PULL_PREFIX};
-use glocal_core::limits::{
-    PULL_OVERDUE_MS, PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, PULL_REVIEW_MS_MIN, RELIABLE_TICK_MS,
-    TRANSIT_WAIT_MS_MAX, WORK_TABLE_NODE,
-};
+use glocal_core::limits::{PULL_OVERDUE_MS, RELIABLE_TICK_MS, TRANSIT_WAIT_MS_MAX, WORK_TABLE_NODE};
 use glocal_core::name::{Class, Destination, RawName, SiteName};
 use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
 use glocal_core::queue::session::SessionHandle;
@@ -33,6 +30,7 @@ use parking_lot::Mutex;
 use crate::deliver::batch::Batch;
 use crate::deliver::home::deliver;
 use crate::deliver::home::pull::{Pull, repetition, timeout, with_window};
+use crate::limits::{PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX};
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
@@ -42,6 +40,9 @@ mod listeners;
 mod stores;
 
 use stores::StoreContact;
+
+/// Shortest time between two searches for such pulls in one session, in milliseconds.
+const PULL_REVIEW_MS_MIN: u64 = 1_000;
 
 /// Message for the home that the broker sends in a session's name.
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,12 +11,17 @@ use glocal_core::call::Ticket;
 use glocal_core::deny::Deny;
 use glocal_core::guard::{Guard, off};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{CALL_MS, CALL_RESERVED_BYTES, CALLS_FREED_PER_CALL, SESSION_CALLS_MAX, SWEPT_ENTRIES_MAX};
+use glocal_core::limits::SWEPT_ENTRIES_MAX;
 use glocal_core::name::OwnedName;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
+
+use crate::limits::{CALL_MS, CALLS_FREED_PER_CALL, SESSION_CALLS_MAX};
+
+/// Memory reserved for one open call beside its subject and its reply subject, in bytes.
+const CALL_RESERVED_BYTES: usize = 320;
 
 /// Request that waits for its answer.
 #[derive(Clone, Debug)]

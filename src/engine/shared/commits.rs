@@ -10,12 +10,12 @@ use std::task::{Context, Poll, Waker};
 
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
 use glocal_core::time::Time;
 use glocal_wire::control::{Ack, Denied};
 use parking_lot::Mutex;
 
 use super::flows::Waiting;
+use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
 use crate::message::encoder;
 
 /// Table of these publishes. The queues of the home bound its size.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::MQTT_RETAIN_AGAIN_MS;
 use glocal_core::mqtt::ANSWER_PREFIX;
 use glocal_core::mqtt::stored::{Attachment, Enqueued, Event};
 use glocal_core::name::TenantId;
@@ -23,6 +22,9 @@ use parking_lot::Mutex;
 
 use super::commits::{Commits, Outcome};
 use crate::message::asked::Asked;
+
+/// Time for which a home that knows no retained messages is not asked again, in milliseconds.
+const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
 
 /// Tenant, agent and client id of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -7,12 +7,14 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::MQTT_FAR_TOPICS_MAX;
 use glocal_core::name::{Class, NodeId, RawName};
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+
+/// Number of a tenant's latest topics for a stream of the home that a site remembers, for its warning.
+const MQTT_FAR_TOPICS_MAX: usize = 16;
 
 /// The latest names of each tenant.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use glocal_core::delivery::reliable::Budget;
 use glocal_core::delivery::reliable::incoming::{Deliverer, Incoming};
 use glocal_core::delivery::reliable::outgoing::{Groups, Orphan, Outgoing, Snapshot};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{RELIABLE_NODE_BYTES_MAX, REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
+use glocal_core::limits::RELIABLE_NODE_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{Class, Destination, RawName};
@@ -32,6 +32,7 @@ use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
+use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
 use crate::message::Message;
 use crate::message::encoder::Scratch;
 use crate::message::matches::MatchCache;

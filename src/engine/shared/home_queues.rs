@@ -14,10 +14,7 @@ use glocal_core::access::identity::Role;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{
-    HOME_MESSAGE_OVERHEAD_BYTES, HOME_OVERFULL_BYTES, HOME_QUEUE_BYTES_MAX, HOME_REPUBLISHED_BYTES_MAX,
-    HOME_TAKEN_BYTES_MAX, SLOW_CONSUMER_MS_MAX,
-};
+use glocal_core::limits::{HOME_MESSAGE_OVERHEAD_BYTES, SLOW_CONSUMER_MS_MAX};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::stored;
 use glocal_core::name::Class;
@@ -31,6 +28,7 @@ use hashbrown::HashMap;
 
 use super::Shared;
 use super::caller::Caller;
+use crate::limits::{HOME_OVERFULL_BYTES, HOME_QUEUE_BYTES_MAX, HOME_REPUBLISHED_BYTES_MAX, HOME_TAKEN_BYTES_MAX};
 use crate::message::asked::Asked;
 use crate::message::{Full, Message};
 

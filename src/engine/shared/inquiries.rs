@@ -12,13 +12,13 @@ use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{INQUIRIES_WAITING_MAX, INQUIRY_BYTES_MAX};
 use glocal_core::queue::inbox::{Inbox, Lanes};
 use glocal_core::quota::memory::Charge;
 use glocal_core::tenant::Tenant;
 use hashbrown::HashMap;
 
 use super::home_queues::token;
+use crate::limits::{INQUIRIES_WAITING_MAX, INQUIRY_BYTES_MAX};
 use crate::message::Message;
 
 /// Name of a queue.

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{BROKER_HANDLE_BYTES, EDGE_HANDLES_BYTES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::Class;
@@ -23,6 +22,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::{AnnounceBroker, ForgetHandles};
 use hashbrown::{HashMap, HashSet};
 
+use crate::limits::{BROKER_HANDLE_BYTES, EDGE_HANDLES_BYTES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES};
 use crate::message::Message;
 use crate::message::encoder::append;
 use crate::message::sender::Sender;

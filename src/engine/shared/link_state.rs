@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::limits::LINK_RECORDS_AT_ONCE;
 use glocal_core::mesh::topology::{
     Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer, SilenceNotice,
 };
@@ -12,6 +11,7 @@ use glocal_core::queue::inbox::Lanes;
 use glocal_wire::control as wire;
 use glocal_wire::control::Control;
 
+use crate::limits::LINK_RECORDS_AT_ONCE;
 use crate::message::encoder::append;
 
 /// Queue of frames for the control stream of a bridge. It is short: further messages wait in the topology, where newer

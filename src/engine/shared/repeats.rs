@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{MQTT_REPEAT_MS_MAX, MQTT_REPEATS_BYTES_MAX};
 use glocal_core::mqtt::stored::Takers;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
@@ -18,6 +17,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::devices::SessionKey;
+use crate::limits::{MQTT_REPEAT_MS_MAX, MQTT_REPEATS_BYTES_MAX};
 use crate::message::queued::Queued;
 
 /// Memory of one client with its key, in bytes.

@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{USAGE_ENDED_MAX, USAGE_READING_MS, USAGE_STALE_MS};
+use glocal_core::limits::USAGE_READING_MS;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+use crate::limits::{USAGE_ENDED_MAX, USAGE_STALE_MS};
 
 /// Counters of a session, or their sums or rates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

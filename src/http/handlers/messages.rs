@@ -1,7 +1,7 @@
 //! HTTP handlers that list, read and delete the messages in a stream, without a consumer.
 
 use glocal_client::{Class, ErrorKind, Message, Origin, Publish, StreamError};
-use glocal_core::limits::{DIRECT_GET_BYTES_MAX, HTTP_BATCH_MAX};
+use glocal_core::limits::DIRECT_GET_BYTES_MAX;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -9,6 +9,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::answer::Outcome;
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::limits::HTTP_BATCH_MAX;
 use crate::shapes::{StoredMessage, base64};
 use crate::target::{Kind, Parameter};
 use crate::{headers, names};

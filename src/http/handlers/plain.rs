@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, once, unfold};
 use glocal_client::{Class, Message, Publish, RequestError, Subscribe, Subscription};
 use glocal_core::deny::Deny;
-use glocal_core::limits::{HTTP_HEARTBEAT_MS, HTTP_SUBSCRIPTION_BYTES};
 use glocal_core::queue::session::SessionHandle;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_ENCODING, HeaderName};
@@ -23,6 +22,12 @@ use crate::memory::{Reservation, reserve};
 use crate::shapes::{Event, Refusal, base64};
 use crate::target::{Kind, Parameter};
 use crate::{headers, names};
+
+/// Silence after which a subscription gets a comment, in milliseconds. This reveals a client that has gone. Some
+/// libraries give up after 5 s.
+const HTTP_HEARTBEAT_MS: u64 = 4_000;
+/// Memory of the small messages that a subscription holds outside its session's lanes, in bytes: one pipe full, and their events.
+const HTTP_SUBSCRIPTION_BYTES: usize = 64 * 1024;
 
 pub(crate) const CLASS: Parameter = Parameter {
     name: "class",

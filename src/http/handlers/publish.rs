@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::home::BATCH_ID_HEADER;
-use glocal_core::limits::HTTP_BATCH_MAX;
 use glocal_core::name::SiteName;
 use tokio::time::timeout;
 
 use crate::answer::Outcome;
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::limits::HTTP_BATCH_MAX;
 use crate::memory::{BODY_COPIES, HEADER_BYTES, OPEN_REQUEST_BYTES, reserve};
 use crate::shapes::{NewMessage, PublishResult, Refusal, Stored};
 use crate::target::{Kind, Parameter};

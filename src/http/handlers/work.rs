@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use glocal_client::{Pulled, RequestError, StatusLine, StreamError};
-use glocal_core::limits::{HTTP_BATCH_MAX, HTTP_WAIT_MS_MAX};
 use glocal_core::name::SiteName;
 use glocal_core::site::Addressed;
 use hyper::StatusCode;
@@ -13,6 +12,7 @@ use crate::answer::{self, Outcome};
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::headers;
+use crate::limits::{HTTP_BATCH_MAX, HTTP_WAIT_MS_MAX};
 use crate::memory::{BODY_COPIES, OPEN_REQUEST_BYTES, reserve};
 use crate::shapes::{Ack, AckResult, Delivery, base64};
 use crate::target::{Kind, Parameter};

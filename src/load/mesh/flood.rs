@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use glocal_core::limits::{BENCH_WINDOW_BYTES, CLIENT_IN_FLIGHT_DEFAULT};
+use glocal_core::limits::CLIENT_IN_FLIGHT_DEFAULT;
 use glocal_core::name::Class;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::{Counts, Endpoint, Feed, Link, Wants, first, fits, same_tenant};
+use crate::limits::BENCH_WINDOW_BYTES;
 use crate::spread::per_second;
 
 /// Number of publishes of an acknowledged class that may always be in flight.

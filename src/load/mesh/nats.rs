@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use glocal_client::{Address, ConnectOptions};
-use glocal_core::limits::{BENCH_NATS_BATCHES, CLIENT_OUTBOX_BYTES_MAX, CLIENT_REQUESTS_MAX, CLIENT_WRITE_BYTES};
+use glocal_core::limits::{CLIENT_OUTBOX_BYTES_MAX, CLIENT_REQUESTS_MAX, CLIENT_WRITE_BYTES};
 use glocal_core::name::Class;
 use glocal_wire::nats::client::{encode_hpub_into, encode_pub_into, encode_sub_into};
 use glocal_wire::nats::{CLASS_HEADER, HEADER_VERSION};
@@ -26,6 +26,10 @@ use self::dial::{ServerInfo, Stream, dial};
 pub(super) use self::read::Item;
 use self::read::{Read, take};
 use super::{Counts, Wants, run_number};
+
+/// Batches of messages, each of one read, that a NATS subscription of a measurement buffers before it stops reading.
+/// With messages of the largest payload these are at most as many bytes as for a native subscription.
+const BENCH_NATS_BATCHES: usize = 256;
 
 /// Time until a lost connection is dialled again.
 const PAUSE: Duration = Duration::from_millis(100);

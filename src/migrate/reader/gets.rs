@@ -7,7 +7,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use glocal_client::{ErrorKind, Headers};
-use glocal_core::limits::MIGRATION_GETS_MAX;
 use glocal_core::text::printable;
 use glocal_stream::protocol::Message;
 use serde::Deserialize;
@@ -17,6 +16,7 @@ use super::ways::GetKind;
 use crate::MigrateError;
 use crate::account::{Account, read_answer};
 use crate::info::{Stream, time_ns};
+use crate::limits::MIGRATION_GETS_MAX;
 use crate::server::Delivery;
 
 /// Beginning of the headers that a direct get appends to those of its message.

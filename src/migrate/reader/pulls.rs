@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use glocal_core::limits::{MIGRATION_ANSWER_BYTES_MAX, MIGRATION_ENVELOPE_BYTES, MIGRATION_READ_MESSAGES_MAX};
 use glocal_core::text::printable;
 use glocal_stream::protocol::Message;
 use serde::Deserialize;
@@ -13,7 +12,11 @@ use super::Wanted;
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::{OWN_DESCRIPTION, Stream};
+use crate::limits::{MIGRATION_ANSWER_BYTES_MAX, MIGRATION_ENVELOPE_BYTES};
 use crate::server::Delivery;
+
+/// Maximum number of messages that a migration asks the other server for at once: enough to hide its round trip.
+const MIGRATION_READ_MESSAGES_MAX: u64 = 4096;
 
 /// Time after which the server deletes the consumer of a command that was killed, in nanoseconds.
 const CONSUMER_IDLE_NS: u64 = 60_000_000_000;

@@ -8,9 +8,8 @@
 //! So across such a link, gets need a bound for the size of every message. If the stream's total size gives none that fits, a stream
 //! with retention by interest is read through a consumer after all.
 
-use glocal_core::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
-
 use crate::info::Stream;
+use crate::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
 
 /// Size that each stored message counts at least beside its headers and payload, in bytes.
 const OVERHEAD_BYTES_MIN: u64 = 16;

@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use glocal_core::limits::{MIGRATION_ANSWER_BYTES_MAX, NATS_GREETING_BYTES_MAX};
+use glocal_core::limits::NATS_GREETING_BYTES_MAX;
 use glocal_core::text::printable;
 use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, encode_pub_into, encode_sub_into, next_server_op};
 use rustls_pki_types::ServerName;
@@ -18,6 +18,7 @@ use tokio_rustls::TlsConnector;
 
 use super::Server;
 use crate::MigrateError;
+use crate::limits::MIGRATION_ANSWER_BYTES_MAX;
 
 const LIMITS: ClientLimits =
     ClientLimits { line_bytes_max: NATS_GREETING_BYTES_MAX, payload_bytes_max: MIGRATION_ANSWER_BYTES_MAX };

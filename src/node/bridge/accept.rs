@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::limits::{BRIDGE_HANDSHAKES_MAX, HANDSHAKE_MS_MAX};
+use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_wire::control::Control;
 
 pub(crate) use self::tunnels::TunnelServer;
@@ -21,6 +21,7 @@ use crate::accept::canonical;
 use crate::accept::quic;
 use crate::context::Context;
 use crate::edges::status::Failure;
+use crate::limits::BRIDGE_HANDSHAKES_MAX;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 use crate::trust::{PeerChain, Usage, tls, unix_now};

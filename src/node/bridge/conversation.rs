@@ -9,7 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use glocal_core::limits::{BRIDGE_FRAMES_WAITING_MAX, BRIDGE_REFUSALS_MAX};
+use glocal_core::limits::BRIDGE_REFUSALS_MAX;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_core::time::{Time, UnixTime};
@@ -26,6 +26,9 @@ use super::path::Path;
 use crate::context::Context;
 use crate::edges::status::{EdgeStatus, Failure};
 use crate::trust::{PeerChain, Usage, unix_now};
+
+/// Maximum number of a peer's control frames that wait for the task of its bridge: at most 64 KiB each.
+const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_MS: u64 = 1_000;

@@ -22,7 +22,6 @@ mod serve;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{TENANT_ATTACHES_MAX, TENANT_ATTACHES_PER_MINUTE_MAX};
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
 use glocal_engine::bridge::dedicated::Dedicated;
@@ -38,9 +37,14 @@ use crate::context::Context;
 use crate::edges::attach::queues::TenantQueues;
 use crate::edges::attach::{Admission, Attach, AttachPoint, AttachRefusal, DialId, Event};
 use crate::edges::status::EdgeStatus;
+use crate::limits::TENANT_ATTACHES_MAX;
 
 pub(super) use attach::accept;
 pub(super) use pump::run as pump;
+
+/// Maximum number of connections of one tenant that a bridge accepts in a minute: far above any back-off of redials, and low
+/// enough that routes do not change all the time.
+const TENANT_ATTACHES_PER_MINUTE_MAX: u32 = 60;
 
 /// One minute, in milliseconds.
 const MINUTE_MS: u64 = 60_000;

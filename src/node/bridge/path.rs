@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{LIVENESS_CHECK_MS, PATH_ANSWERS_MAX, SILENCE_LOG_MS};
+use glocal_core::limits::PATH_ANSWERS_MAX;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
@@ -32,7 +32,11 @@ use tokio::time::MissedTickBehavior;
 use super::ended::Ended;
 use crate::context::Context;
 use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
+use crate::limits::SILENCE_LOG_MS;
 use crate::os::clock::Clock;
+
+/// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
+const LIVENESS_CHECK_MS: u64 = 100;
 
 /// Result of one check of a connection.
 pub(super) struct Measured {

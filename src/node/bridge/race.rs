@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use glocal_core::limits::{DIAL_HEAD_START_MS, UDP_HEAD_START_MS};
+use glocal_core::limits::DIAL_HEAD_START_MS;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+
+/// Time in which a dial tries only UDP, in milliseconds. A tunnel needs two round trips more, so UDP also wins on a slow link.
+const UDP_HEAD_START_MS: u64 = 1_000;
 
 /// Returns the first success, or all errors in the order of their arrival. The next attempt begins when one has failed, or
 /// when the last one has had its head start.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use glocal_core::limits::{BRIDGE_STREAMS, FREED_SENDERS_MAX};
+use glocal_core::limits::BRIDGE_STREAMS;
 use glocal_engine::bridge::lane_reader::{Arrivals, BridgeFault, Forgotten, Incoming, LaneReader};
 use glocal_engine::driver::{Command, Outcome};
 use tokio::task::JoinSet;
@@ -14,6 +14,9 @@ use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
 use crate::edges::status::Failure;
+
+/// Number of announced senders that the thread of a bridge frees itself, in about 200 µs.
+const FREED_SENDERS_MAX: usize = 500;
 
 /// Maximum number of chunks that are read from a stream at once. QUIC returns one chunk for each packet, and a
 /// packet holds only a few messages, too few for a batch.

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::MQTT_PARKED_RESERVED_BYTES;
 use glocal_core::quota::memory::{NameClaim, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::session::mqtt::ParkedSessions;
 use parking_lot::Mutex;
+
+use crate::limits::MQTT_PARKED_RESERVED_BYTES;
 
 type Counts = Arc<Mutex<BTreeMap<TenantKey, usize>>>;
 

@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Context as TaskContext;
 
 use glocal_core::count::Counter;
-use glocal_core::limits::BUSY_POLL_SESSIONS_MAX;
 use glocal_core::quota::busy_poll::{BusyPoll, Outcome};
 
 use crate::os::clock::Clock;
+
+/// Maximum number of sessions that a node polls at the same time. Each one delays the polls of all others.
+const BUSY_POLL_SESSIONS_MAX: usize = 4;
 
 /// State of busy polling that all sessions of a node share.
 #[derive(Debug, Default)]

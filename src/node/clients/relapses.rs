@@ -4,13 +4,19 @@
 use std::collections::BTreeMap;
 
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{RELAPSE_MS_MAX, RELAPSES_MIN, RELAPSING_CLIENTS_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::printable;
 use glocal_core::time::Time;
 use glocal_engine::session::mqtt::MqttEnd;
 use parking_lot::Mutex;
+
+/// Number of connections that an error must end in a row before `glocal status` names the client.
+const RELAPSES_MIN: u32 = 3;
+/// Longest time between two such ends, in milliseconds. Common clients wait at most two minutes before they connect again.
+const RELAPSE_MS_MAX: u64 = 300_000;
+/// Maximum number of clients of one tenant whose ends a broker counts.
+const RELAPSING_CLIENTS_MAX: usize = 256;
 
 /// Number of clients of a tenant whose causes a report has.
 const NAMED: usize = 3;

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::access::pem::looks_like_key;
 use glocal_core::access::sink::Sink;
-use glocal_core::limits::{CONFIG_LIST_MAX, CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN, CONFIG_SINKS_MAX};
 use glocal_core::name::{Label, NodeId, TenantId, check_host};
 use glocal_settings::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{At, RawValue, Wrong, shown, suggest};
@@ -14,6 +13,12 @@ use super::glob::TenantGlob;
 use super::schema::{Key, Kind};
 use super::table::Value;
 use super::value::{EdgeAddress, Secret, SecretSource, proxy, shared_name};
+use crate::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
+
+/// Maximum number of entries in one list of a configuration, such as an edge's addresses: no sane file has more.
+const CONFIG_LIST_MAX: usize = 100_000;
+/// Maximum number of entries in `broker_cross_tenant_sinks`: a name of another tenant is compared with all of them.
+const CONFIG_SINKS_MAX: usize = 256;
 
 /// Converts a value that is not a table. Reports a value of the wrong kind and returns `None`.
 pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {

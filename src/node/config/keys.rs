@@ -3,14 +3,27 @@
 //! Checks, suggestions and `docs/CONFIG.md` all use this table, so they always agree.
 
 use glocal_core::limits::{
-    BRIDGE_GRACE_MS_MAX, BUSY_POLL_US_MAX, EDGE_BYTES_MAX, EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, LAME_DUCK_MS_MAX,
-    MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MQTT_RECORD_BYTES_DEFAULT, MQTT_RECORD_BYTES_MAX, NATS_TLS_FIRST_MS_MAX,
-    RATE_BYTES_MAX, RATE_MESSAGES_MAX, RUNTIME_THREADS_MAX,
+    EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, MEMORY_BYTES_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
 };
 use glocal_core::listener::Listener;
 use glocal_settings::units::{MICROSECOND, MILLISECOND};
 
 use super::schema::{Key, Kind, Presence, has_all_listeners};
+use crate::limits::{BRIDGE_GRACE_MS_MAX, MEMORY_BYTES_MIN, MQTT_RECORD_BYTES_DEFAULT};
+
+/// Highest configurable limit for all lanes of an edge together, in bytes.
+const EDGE_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Longest lame-duck time, in milliseconds: a shutdown ends within ten minutes.
+const LAME_DUCK_MS_MAX: u64 = 600_000;
+/// Maximum number of worker threads that a configuration may set.
+const RUNTIME_THREADS_MAX: u64 = 1_024;
+/// Longest configurable time of busy polling for a client's next message, in microseconds. For slower clients, sleep is better.
+const BUSY_POLL_US_MAX: u64 = 1_000;
+/// Longest configurable wait for a NATS client to begin with TLS, in milliseconds. Then the broker sends INFO in clear. Clients
+/// that expect INFO first wait as long, and give up after 2 s.
+const NATS_TLS_FIRST_MS_MAX: u64 = 1_500;
+/// Highest value of `mqtt_record_bytes`: the limit of TLS.
+const MQTT_RECORD_BYTES_MAX: usize = 16 * 1024;
 
 /// Variables that begin with `GLOCAL_` but are not configuration keys, with their descriptions.
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[

@@ -2,14 +2,18 @@
 
 use std::path::Path;
 
-use glocal_core::limits::{
-    CELL_MEMORY_BYTES_MAX, MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, STORE_CACHE_BYTES, STORE_CACHES, STORE_NODE_PARTS,
-};
+use glocal_core::limits::{MEMORY_BYTES_DEFAULT, STORE_CACHE_BYTES};
 use glocal_core::quota::memory::MemoryBounds;
 
 use crate::config::Config;
+use crate::limits::{MEMORY_BYTES_MIN, STORE_CACHES};
 
 mod cgroup;
+
+/// Divisor of a node's memory: its store takes at most that part.
+const STORE_NODE_PARTS: usize = 8;
+/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are finished.
+const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Returns the limits for a configuration.
 pub(crate) fn bounds(config: &Config) -> MemoryBounds {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use glocal_core::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
 use glocal_core::listener::Listener;
+
+use crate::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
 
 /// Meaning of an absent key.
 #[derive(Clone, Copy, Debug)]

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{BROKER_SILENT_SECONDS, METERED_CALL_SECONDS};
+use glocal_core::limits::METERED_CALL_SECONDS;
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::health::{Health, Problem};
+use crate::limits::BROKER_SILENT_SECONDS;
 
 /// The brokers of the plan, without the controller.
 #[derive(Debug, Default)]

@@ -6,12 +6,16 @@
 
 mod reason;
 
-use glocal_core::limits::{HEALTH_PROBLEMS_MAX, HEALTH_TEXT_BYTES_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::text::printable;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::HEALTH_PROBLEMS_MAX;
+
 pub use self::reason::Reason;
+
+/// Longest text of a problem in a report, in bytes: a cause and its next step.
+const HEALTH_TEXT_BYTES_MAX: usize = 500;
 
 /// A broker's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

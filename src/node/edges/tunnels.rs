@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use glocal_core::limits::{TUNNEL_BYTES, TUNNELS_PER_CONNECTION_MAX};
 use glocal_core::name::NodeId;
 use glocal_core::quota::memory::Aside;
 use glocal_engine::shared::Shared;
 use parking_lot::Mutex;
 
 use super::status::EdgeStatuses;
+use crate::limits::{TUNNEL_BYTES, TUNNELS_PER_CONNECTION_MAX};
 use crate::os::gauge::Gauge;
 
 /// Open tunnels of the node.

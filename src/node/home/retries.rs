@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::HOME_RETRY_MS;
 use glocal_core::time::Time;
 use glocal_engine::session::home_port::Port;
+
+/// Interval at which a home looks for room for waiting answers, in milliseconds.
+const HOME_RETRY_MS: u64 = 2;
 
 #[derive(Default)]
 pub(super) struct Retries {

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::CELL_LINGER_MS;
 use glocal_engine::driver::Command;
 use glocal_store::Role;
 use glocal_stream::Now;
 use glocal_stream::home::Action;
 
 use super::{Done, Task};
+use crate::limits::CELL_LINGER_MS;
 use crate::streams::store_mismatch;
 
 impl Task {

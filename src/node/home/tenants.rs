@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{Section, Store, StreamTerms};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::HOME_INTEREST_MS_MAX;
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::{RawFilter, SiteName, TenantId};
 use glocal_core::tenant::Tenant;
@@ -20,6 +19,9 @@ use super::sessions::Interests;
 use super::{Done, Task};
 use crate::os::random::rand_u64;
 use crate::streams::served_store;
+
+/// Longest time that a home waits until other brokers know the subjects of its streams, in milliseconds.
+const HOME_INTEREST_MS_MAX: u64 = 2_000;
 
 /// Tenant that the home has opened.
 pub(super) struct Served {

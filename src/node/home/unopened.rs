@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::HOME_OPENING_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_stream::store::OwnError;
 
 use super::{Done, Task};
+use crate::limits::HOME_OPENING_MAX;
 
 impl Task {
     /// Marks the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.

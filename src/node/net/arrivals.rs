@@ -2,10 +2,12 @@
 
 use std::net::SocketAddr;
 
-use glocal_core::limits::ARRIVALS_MAX;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
+
+/// Maximum number of connections with a complete hello in the queue of one service. Further ones wait in their places.
+const ARRIVALS_MAX: usize = 16;
 
 /// Connections that wait for each service.
 #[derive(Debug, Default)]

@@ -14,13 +14,13 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use glocal_core::limits::HANDSHAKE_ANSWER_MS;
 use glocal_core::quota::handshakes::{HandshakePool, NoPlace, Ticket};
 use glocal_core::quota::memory::{Aside, Pool};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::limits::HANDSHAKE_ANSWER_MS;
 use crate::os::clock::Clock;
 
 /// Reason why a step of a handshake was not completed.

@@ -5,10 +5,14 @@
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 
-use glocal_core::limits::{HELLO_BYTES_MAX, HELLO_PIECES_MAX};
 use rustls::server::Acceptor;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+use crate::limits::HELLO_BYTES_MAX;
+
+/// Maximum number of pieces in which a hello may arrive. Each piece costs a copy of all earlier ones.
+const HELLO_PIECES_MAX: usize = 64;
 
 /// Returns the stream, and the first protocol in the client's list that `choose` knows. A hello that is malformed or too large has
 /// none. `on_data` is called when a piece has arrived.

@@ -6,11 +6,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use glocal_core::limits::UDP_BUFFER_BYTES;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 
 use super::quic_driver::Runtime;
+
+/// Requested size of socket buffers on UDP ports, in bytes: the defaults drop datagrams in bursts.
+const UDP_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Maximum number of connections that wait to be accepted. This is the default of Linux. Above it, a client retries after
 /// a second.

@@ -17,7 +17,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{TUNNEL_LINGER_MS, TUNNEL_PACKET_BYTES_MAX};
 use quinn::TokioRuntime;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -28,6 +27,10 @@ use self::outer::Outer;
 pub(crate) use self::outer::congestion_advice;
 use self::socket::Socket;
 use super::congestion::Window;
+use crate::limits::TUNNEL_PACKET_BYTES_MAX;
+
+/// Time that a tunnel stays open for the last packets of its connection, in milliseconds.
+const TUNNEL_LINGER_MS: u64 = 1_000;
 
 /// Number of bytes to read from the kernel at once. TLS alone would read 4 KiB at a time.
 const READ_BYTES: usize = 32 * 1024;

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Deny, Escaped};
-use glocal_core::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 use glocal_core::policy::{Administer, Permit};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::context::Context;
+use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 use crate::ops::protocol::{Refusal, Request, encode};
 use crate::ops::{inquiry, page, reports};
 use crate::os::socket;

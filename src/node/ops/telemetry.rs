@@ -11,11 +11,17 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{LOG_DRAIN_MS_MAX, LOG_LINES_MAX, LOG_STALL_MS_MAX};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{Config, LogFormat};
+
+/// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than 500 bytes.
+const LOG_LINES_MAX: usize = 8_192;
+/// Longest time that a broker waits at its end for the reader of its log to take the next line, in milliseconds.
+const LOG_STALL_MS_MAX: u64 = 500;
+/// Longest time that a broker waits at its end for the reader of its log in all, in milliseconds.
+const LOG_DRAIN_MS_MAX: u64 = 5_000;
 
 /// Queue of log lines. It is never dropped, because its guard would wait for a reader that is gone, and report this on
 /// standard output.

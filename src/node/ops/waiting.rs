@@ -6,11 +6,11 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use glocal_core::limits::ADMIN_REQUEST_BYTES_MAX;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::config::SOCKET;
+use crate::limits::ADMIN_REQUEST_BYTES_MAX;
 use crate::ops::admin;
 use crate::ops::protocol::{Refusal, RefusalCode, encode};
 use crate::os::state::{self, StateLock};

@@ -4,9 +4,12 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use glocal_core::limits::{BACKUP_AHEAD_SECONDS_MAX, LAST_BACKUP_BYTES_MAX};
+use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use serde::{Deserialize, Serialize};
+
+/// Number of bytes that are read of the file with the time of the last backup. It has one number.
+const LAST_BACKUP_BYTES_MAX: u64 = 64;
 
 /// Name of the file. It has the time in seconds since 1970, as decimal text.
 pub const LAST_BACKUP_FILE: &str = "last-backup";

@@ -7,9 +7,13 @@ use std::fs::{File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use glocal_core::limits::{PROXY_RECORD_BYTES_MAX, PROXY_RECORDS_MAX};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
+
+/// Maximum number of proxies whose records a broker reads.
+const PROXY_RECORDS_MAX: usize = 32;
+/// Largest record of a proxy, in bytes.
+const PROXY_RECORD_BYTES_MAX: u64 = 64 * 1024;
 
 /// Directory of the records, in `state_dir`.
 pub const DIRECTORY: &str = "proxies";

@@ -9,8 +9,9 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-use glocal_core::limits::SOCKET_PATH_BYTES_MAX;
 use rustix::fs::{Mode, OFlags};
+
+use crate::limits::SOCKET_PATH_BYTES_MAX;
 
 /// Connects to a socket. Blocks while the queue of its listener is full.
 ///

@@ -15,7 +15,7 @@ use glocal_core::access::bundle::{
     Bundle, Piece, Revocation, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor,
 };
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_CHANGES_SETTLE_MS, TENANT_PART_BYTES_MAX};
+use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::sender;
 use glocal_core::time::Time;
@@ -26,6 +26,9 @@ use crate::context::Context;
 use crate::reloader::resigner::{Administration, Served, Waiting};
 use crate::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
+
+/// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle first.
+const TENANT_CHANGES_SETTLE_MS: u64 = 5_000;
 
 impl Administration {
     fn start_responders(&self, context: &Context) {

@@ -4,12 +4,15 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use glocal_core::limits::{BUNDLE_AWAIT_NOTICE_SECONDS, BUNDLE_AWAIT_SECONDS_MAX};
+use glocal_core::limits::BUNDLE_AWAIT_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
 use crate::trust::unix_now;
+
+/// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within moments.
+const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 
 /// Maximum number of tenants in one log line.
 const NAMED: usize = 8;

@@ -2,9 +2,13 @@
 //! later.
 
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{RELOAD_RETRY_MS_MAX, RELOAD_RETRY_MS_MIN};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
+
+use crate::limits::RELOAD_RETRY_MS_MAX;
+
+/// Pause before a refused file is read again for the first time, in milliseconds: a file that completes it often follows soon.
+const RELOAD_RETRY_MS_MIN: u64 = 1_000;
 
 /// Refused files, and the reason why the current bundle is not stored.
 #[derive(Debug, Default)]

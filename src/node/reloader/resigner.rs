@@ -7,13 +7,13 @@ use std::sync::Weak;
 use glocal_core::access::bundle::{Bundle, ResignHold, Revocation, TenantChange, resign_pause_ms};
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
-use glocal_core::limits::RELOAD_RETRY_MS_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::quota::rate::TokenBucket;
 use glocal_core::time::{Time, UnixTime};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::limits::RELOAD_RETRY_MS_MAX;
 use crate::os::reasons::reasons;
 use crate::trust::BundleSigner;
 

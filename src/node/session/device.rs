@@ -13,7 +13,7 @@ use std::task::{Context as TaskContext, Poll};
 
 use bytes::BytesMut;
 use glocal_core::deny::Deny;
-use glocal_core::limits::{SESSION_PING_MS, SESSION_RESERVED_BYTES, SLOW_CONSUMER_MS_MAX, TURN_WORK, TURN_WRITES_MAX};
+use glocal_core::limits::{SESSION_PING_MS, SESSION_RESERVED_BYTES, SLOW_CONSUMER_MS_MAX, TURN_WORK};
 use glocal_core::time::Time;
 use glocal_engine::session::event::Event as Advisory;
 use glocal_engine::session::machine::Machine as _;
@@ -26,6 +26,7 @@ use super::pump::{Activity, Event};
 use super::standing;
 use super::{End, Session};
 use crate::context::Context;
+use crate::limits::TURN_WRITES_MAX;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;

@@ -13,10 +13,7 @@ use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::limits::{
-    HANDSHAKE_MS_MAX, HANDSHAKES_MAX, NATIVE_SEND_WINDOW_BYTES, NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES,
-    TCP_HANDSHAKE_BYTES,
-};
+use glocal_core::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX, TCP_HANDSHAKE_BYTES};
 use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::native::NativeSession;
 use rustls::PeerIncompatible;
@@ -26,6 +23,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::accept::accepted;
 use crate::accept::quic;
 use crate::context::Context;
+use crate::limits::{NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES};
 use crate::net::handshakes::{HandshakeSlot, Handshakes, Unfinished};
 use crate::net::quic_driver::Driver;
 use crate::net::read_ahead::ReadAhead;
@@ -33,6 +31,10 @@ use crate::os::random::rand_u64;
 use crate::session;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, require_alpn};
 use crate::trust::{PeerChain, unix_now};
+
+/// Send window of one native QUIC session while its tenant has memory to spare, in bytes. It is small, so that little lies below
+/// the scheduler.
+const NATIVE_SEND_WINDOW_BYTES: u32 = 256 * 1024;
 
 /// Maximum number of unsent bytes in a client's socket, on systems that can limit them. This is the size of one write.
 #[cfg(target_os = "linux")]

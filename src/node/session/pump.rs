@@ -8,7 +8,7 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use glocal_core::limits::{MQTT_OWED_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, TURN_WRITES_MAX};
+use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account as Memory, Charge, Reserved};
@@ -18,8 +18,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::read_buffer::{Filled, LARGE_READ_BYTES, ReadBuffer};
 use crate::clients::polling::{BusyPolls, Polling};
+use crate::limits::TURN_WRITES_MAX;
 use crate::net::read_ahead::Transport;
 use crate::os::clock::Clock;
+
+/// Memory of queued packets from which a blocked connection reads no more, in bytes: a hundred answers or more.
+const MQTT_OWED_BYTES_MAX: usize = 16 * 1024;
 
 /// Maximum number of bytes in one write to a client that reads much.
 const LARGE_WRITE_BYTES: usize = 64 * 1024;

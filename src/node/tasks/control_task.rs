@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{CONTROL_ROUND_MICROS, CONTROL_TURN_MICROS, USAGE_FILTERS_MAX};
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
@@ -16,8 +15,14 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use crate::control_queue::{ControlQueue, Inspection, Job, KnownEdge, Request};
+use crate::limits::CONTROL_ROUND_MICROS;
 use crate::os::clock::Clock;
 use crate::tasks::stream_subjects::Unwritten;
+
+/// Time that the control task works for one tenant before it goes on to the next one, in microseconds.
+const CONTROL_TURN_MICROS: u64 = 200;
+/// Maximum number of filters that a report shows for each session.
+const USAGE_FILTERS_MAX: usize = 5;
 
 /// Interval at which records that found no room are sent again, in milliseconds.
 const PUMP_MS: u64 = 20;

@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
-use glocal_core::limits::{LOG_SUMMARY_MS, WAITING_LINES_MS};
+use glocal_core::limits::LOG_SUMMARY_MS;
 
 use crate::context::Context;
 use crate::ops::telemetry;
+
+/// Interval at which the node writes the log lines about withheld messages, in milliseconds.
+const WAITING_LINES_MS: u64 = 500;
 
 /// Logs a summary at each interval, and a last one when the node ends.
 pub(crate) async fn run(context: Context) {

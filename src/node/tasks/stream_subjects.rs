@@ -12,12 +12,16 @@ use std::time::{Duration, Instant};
 
 use glocal_core::control::{Control, Subjects};
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
-use glocal_core::limits::{STREAM_SUBJECTS_FILE_BYTES_MAX, STREAM_SUBJECTS_WRITE_MS};
 use glocal_core::name::{RawFilter, TenantId};
 use glocal_files::SECRET;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+
+/// Shortest time between two writes of the remembered subjects to disk, in milliseconds.
+const STREAM_SUBJECTS_WRITE_MS: u64 = 200;
+/// Maximum size of the file with the remembered subjects, in bytes.
+const STREAM_SUBJECTS_FILE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Name of the file in the state directory.
 const FILE: &str = "stream-subjects";

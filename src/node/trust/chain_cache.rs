@@ -5,12 +5,13 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{Context, SHA256};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::deny::Deny;
-use glocal_core::limits::CHAIN_CACHE_MAX;
 use glocal_core::time::UnixTime;
 use glocal_pki::{Roots, Usage, VerifiedChain};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
+
+use crate::limits::CHAIN_CACHE_MAX;
 
 type ChainKey = ([u8; 32], Usage);
 

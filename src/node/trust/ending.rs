@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::Bundle;
 use glocal_core::access::identity::{Credential, Principal, ends_soon};
-use glocal_core::limits::{ENDING_MEMORY_SECONDS, ENDING_NAMES_MAX, ENDING_REMEMBERED_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::outcome::ClientNames;
 use glocal_core::tenant::Tenant;
@@ -18,6 +17,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::os::clock::Clock;
+
+/// Time for which a broker remembers a client that has connected with an ending certificate, in seconds. Many devices connect once a day.
+const ENDING_MEMORY_SECONDS: u64 = 25 * 3_600;
+/// Maximum number of these clients that a broker remembers for one tenant. Those with an open connection count in any case.
+const ENDING_REMEMBERED_MAX: usize = 1_024;
+/// Maximum number of these clients that a report names for one tenant.
+const ENDING_NAMES_MAX: usize = 20;
 
 /// The clients of one tenant whose certificates end soon.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use glocal_core::count::Counter;
 use glocal_core::deny::Deny;
-use glocal_core::limits::REFUSAL_LOGS_PER_SECOND;
 use glocal_core::quota::rate::LineLimit;
 use rustls::{AlertDescription, CertificateError, OtherError};
 
 use crate::os::clock::Clock;
+
+/// Log lines per second and node about refused certificates and connections. All are counted.
+const REFUSAL_LOGS_PER_SECOND: u32 = 50;
 
 /// Prefix of the code of a deny reason in texts that pass through rustls and quinn.
 const MARK: &str = "deny:";

@@ -16,10 +16,7 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
-    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_IDLE_MS_MAX, BRIDGE_RTT_MS_INITIAL, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_STREAMS,
-    BRIDGE_WINDOW_BYTES, HANDSHAKES_MAX, INCOMING_BYTES_MAX, INCOMING_TOTAL_BYTES_MAX, KEEP_ALIVE_MS,
-    MQTT_RECORD_BYTES_DEFAULT, NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN,
-    SEND_WINDOW_BYTES_MAX, SESSION_PING_MS, SESSION_PINGS_MAX, TUNNEL_PACKET_BYTES_MAX,
+    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_STREAMS, HANDSHAKES_MAX, KEEP_ALIVE_MS, SEND_WINDOW_BYTES_MAX, SESSION_PING_MS,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -36,8 +33,21 @@ pub use super::provider::provider;
 use super::provider::provider_with_tls12;
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
+use crate::limits::{
+    BRIDGE_IDLE_MS_MAX, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, MQTT_RECORD_BYTES_DEFAULT,
+    NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SESSION_PINGS_MAX,
+    TUNNEL_PACKET_BYTES_MAX,
+};
 use crate::net::congestion::{Controllers, PathControllers};
 use crate::os::live::Live;
+
+/// Maximum number of bytes that are buffered for an unaccepted QUIC connection.
+const INCOMING_BYTES_MAX: u64 = 64 * 1024;
+/// The same for all unaccepted connections of a port. Clients send packets again that find no room.
+const INCOMING_TOTAL_BYTES_MAX: u64 = 2 * 1024 * 1024;
+/// Round trip that a bridge assumes until it has measured one, in milliseconds. A dial then repeats its first packet after 0.3,
+/// 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
+const BRIDGE_RTT_MS_INITIAL: u64 = 100;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
 pub const ALPN_NATIVE: &[u8] = b"glocal/1";

@@ -10,13 +10,15 @@ use std::collections::BTreeMap;
 use glocal_core::access::bundle::Connection;
 use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;
-use glocal_core::limits::UNPROVED_CERTIFICATES_MAX;
 use glocal_core::time::UnixTime;
 use glocal_pki::{fingerprint, verify_client};
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 
 use super::Trust;
+
+/// Maximum number of certificates outside their dates whose keys a broker waits to see proved.
+const UNPROVED_CERTIFICATES_MAX: usize = 1_024;
 
 /// The clients with the reasons for their refusals, by the fingerprints of their certificates.
 #[derive(Debug, Default)]

@@ -8,10 +8,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use glocal_core::limits::{USAGE_DAYS_MAX, USAGE_KEPT_BYTES_MAX, USAGE_KEPT_RECORDS_MAX};
+use glocal_core::limits::USAGE_DAYS_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::usage::{Day, Ending, Record, RecordError};
 use glocal_files::SECRET;
+
+/// Maximum number of records that the controller keeps of one broker: ten years with some restarts. Then the oldest go.
+const USAGE_KEPT_RECORDS_MAX: usize = 8_000;
+/// The same in bytes. A stolen broker cannot take more of the controller's disk.
+const USAGE_KEPT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Name of the directory in `state_dir`.
 pub const DIRECTORY: &str = "usage";

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use glocal_core::limits::{MQTT_HANDSHAKE_MS_MAX, PROXY_DEVICE_GREETINGS_MAX};
+use glocal_core::limits::MQTT_HANDSHAKE_MS_MAX;
 use glocal_core::text::printable;
 use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
 use glocal_node::net::websocket::{self, Caller, Frames, Service};
@@ -27,6 +27,7 @@ use super::relay::{Device, Relay, Stream, turn_away};
 use super::report::{Reason, Report};
 use super::server_certificate::ServerCertificate;
 use crate::ACCEPT_PAUSE;
+use crate::limits::PROXY_DEVICE_GREETINGS_MAX;
 
 const MQTT: Service = Service { name: "MQTT", subprotocols: &["mqtt", "mqttv3.1"] };
 /// Delay of the answer to a wrong password. A client that guesses keeps its places meanwhile, so it is the one that gives way.

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use glocal_core::limits::PROXY_LOGIN_DIALS_MAX;
 use glocal_node::os::proxies::Trouble;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -15,6 +14,7 @@ use zeroize::Zeroizing;
 use super::warning;
 use super::watch::Watch;
 use crate::error::explain;
+use crate::limits::PROXY_LOGIN_DIALS_MAX;
 use crate::passwords::{self, Hash, Passwords, Refused};
 use crate::{ProxyError, Tell};
 

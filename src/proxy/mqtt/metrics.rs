@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use glocal_core::limits::{OPS_REQUEST_MS_MAX, PROXY_METRICS_REQUESTS_MAX};
+use glocal_core::limits::OPS_REQUEST_MS_MAX;
 use glocal_node::net::handshakes::Handshakes;
 use glocal_node::os::clock::Clock;
 use http_body_util::Full;
@@ -25,6 +25,9 @@ use tokio::net::TcpListener;
 
 use super::Parts;
 use crate::ACCEPT_PAUSE;
+
+/// Maximum number of open requests for its metrics.
+const PROXY_METRICS_REQUESTS_MAX: usize = 16;
 
 const PREFIX: &str = "glocal_proxy";
 

@@ -9,9 +9,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_client::{Address, ConnectError, ConnectOptions, MqttLink, ServerError};
-use glocal_core::limits::{
-    PROXY_CONNACK_MS_MAX, PROXY_DEVICE_GREETINGS_MAX, PROXY_DEVICES_MAX, PROXY_DIALS_MAX, PROXY_STALL_MS_MAX,
-};
 use glocal_wire::mqtt::{Code, Version, encode};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -25,6 +22,15 @@ use super::devices::{Devices, Unusable};
 use super::logins::{Login, Proof};
 use super::report::{Reason, Report};
 use crate::error::explain;
+use crate::limits::{PROXY_DEVICE_GREETINGS_MAX, PROXY_DIALS_MAX};
+
+/// Maximum number of connections with a right password, if the process has two file descriptors for each.
+const PROXY_DEVICES_MAX: usize = 50_000;
+/// Longest wait for the broker's `CONNACK`, in milliseconds. A takeover or a busy store can delay it.
+const PROXY_CONNACK_MS_MAX: u64 = 30_000;
+/// Longest time for which one side takes no byte, in milliseconds. The broker's limits are far shorter, so this ends only connections
+/// whose close the proxy cannot see behind their unread bytes.
+const PROXY_STALL_MS_MAX: u64 = 300_000;
 
 /// Time for the last bytes of one direction after the other has ended. A close with unread bytes would reset the connection.
 const LINGER: Duration = Duration::from_secs(2);

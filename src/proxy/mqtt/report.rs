@@ -4,11 +4,14 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROXY_REFUSAL_LINES_MAX};
+use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_node::os::proxies::Trouble;
 use parking_lot::Mutex;
 
 use crate::Tell;
+
+/// Maximum number of log lines in a second about one kind of refusal.
+const PROXY_REFUSAL_LINES_MAX: u64 = 10;
 
 /// Reason why a device gets no connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use glocal_client::{ConnectOptions, NatsSession};
-use glocal_core::limits::{CLIENT_WRITE_BYTES, NATS_GREETING_BYTES_MAX, PROXY_GREETING_MS_MAX, PROXY_REDIAL_MS_MAX};
+use glocal_core::limits::{CLIENT_WRITE_BYTES, NATS_GREETING_BYTES_MAX};
 use parking_lot::Mutex;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional_with_sizes,
@@ -18,6 +18,11 @@ use tokio::sync::oneshot;
 use super::greeting::{self, Refusal};
 use crate::Tell;
 use crate::error::explain;
+
+/// Longest time until a client of a proxy has sent `CONNECT`, in milliseconds: more than nats-server's 2 s, for busy machines.
+const PROXY_GREETING_MS_MAX: u64 = 10_000;
+/// Longest time for which a proxy dials for a client that stays after its refusal, in milliseconds: the time that nats.js waits.
+const PROXY_REDIAL_MS_MAX: u64 = 20_000;
 
 /// Line with which a client asks whether its `CONNECT` was accepted.
 const PING: &[u8] = b"PING\r\n";

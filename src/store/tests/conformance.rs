@@ -5,14 +5,13 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use glocal_core::limits::STORE_READS_MAX;
 use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges, Term};
 
 use super::cluster::{Cluster, await_active, started};
 use super::memory::Memory;
 use super::{INLINE, Model, Random, SMALL, Site, apply, key, refused, row, tenant, writes};
 use crate::Local;
-use crate::limits::Limits;
+use crate::limits::{Limits, STORE_READS_MAX};
 
 fn local(site: &Site) -> Local {
     Local::new(site.dir.path(), site.key_file())

@@ -3,11 +3,11 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use glocal_core::limits::KEY_FILE_BYTES_MAX;
 use glocal_stream::store::{CommitError, KeyRange, Term};
 
 use super::{Site, key, refused, row, tenant, writes};
 use crate::edit::Edit;
+use crate::limits::KEY_FILE_BYTES_MAX;
 use crate::{EncryptedStore, Keys, StoreError};
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use glocal_core::jetstream::{ApiError, DEAD_LETTER_KEY, ErrorKind, ORDER_KEY, SYNC_KEY, is_name};
-use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PULLS_WAITING_DEFAULT, PULLS_WAITING_MAX};
+use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -11,12 +11,18 @@ use serde_json::{Map, Value};
 use super::ignored::{is_from_server, replaced};
 use super::{Retention, StreamConfig, UNLIMITED, is_default, literal, parse_filters};
 use crate::clock;
+use crate::limits::LEASE_MS_MIN;
 
 mod priority;
 mod push;
 
 pub use priority::PriorityPolicy;
 pub(crate) use priority::is_group_name;
+
+/// Default number of pulls that can wait at one consumer.
+const PULLS_WAITING_DEFAULT: i64 = 512;
+/// Maximum number of pulls that can wait at one consumer.
+const PULLS_WAITING_MAX: i64 = 4096;
 
 /// First message of a new consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,14 @@
 //! Finds the settings of a stream or consumer that have no effect in Glocal. Each one is refused if results would be wrong without
 //! it, and otherwise named in the response.
 
-use glocal_core::limits::{UNKNOWN_SETTING_CHARS_MAX, UNKNOWN_SETTINGS_MAX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+
+/// Maximum number of unknown settings that one answer names: the answer must fit into a message.
+const UNKNOWN_SETTINGS_MAX: usize = 32;
+/// Longest name of an unknown setting in an answer, in characters: the client chooses it.
+const UNKNOWN_SETTING_CHARS_MAX: usize = 32;
 
 /// Key of the metadata that names the settings without effect. It is never stored.
 const IGNORED: &str = "glocal.ignored";

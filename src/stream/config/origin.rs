@@ -2,7 +2,6 @@
 //! store, and the messages to take.
 
 use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
-use glocal_core::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX};
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::site::{ALL_SITES, api_prefix, store_of_api};
 use serde::{Deserialize, Serialize};
@@ -12,6 +11,7 @@ use siphasher::sip::SipHasher13;
 use super::transform::Transform;
 use super::{is_default, unknown_settings};
 use crate::clock;
+use crate::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX};
 use crate::protocol::Start;
 
 /// Stream that another one copies. The fields are those of nats-server.

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use glocal_core::home::EVENT_PREFIX;
 use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
 use glocal_core::limits::{
-    ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN, FIRST_SEQUENCE_MAX,
-    SOURCES_MAX, TTL_NS_MIN,
+    ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN,
 };
 use glocal_core::name::{INBOX_TOKEN, REPLY_TOKEN, RawFilter};
 use glocal_core::sender::SENDER_KEY;
@@ -17,9 +16,13 @@ use super::ignored::{first_used, is_from_server, replaced};
 use super::mapping::{Mapping, Mappings};
 use super::origin::{Errors, Origin};
 use super::{UNLIMITED, is_default, parse_filters, read_json};
+use crate::limits::{FIRST_SEQUENCE_MAX, TTL_NS_MIN};
 
 mod at_sites;
 mod schedules;
+
+/// Maximum number of sources in the configuration of a stream. A source for all sites counts once.
+const SOURCES_MAX: usize = 64;
 
 /// Rule by which a stream deletes messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,14 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{
-    CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_DELAY_MS_MAX,
-    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX,
-};
+use glocal_core::limits::COMMIT_DELAY_MS_MAX;
 use glocal_core::time::Time;
 
 use super::pace::CommitPace;
 use crate::keeper::{Answer, Operation};
+use crate::limits::{
+    CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_OPERATIONS_MAX,
+    COMMIT_SLOW_MS, GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX,
+};
 
 /// One of the two commits that can run at once. They have no tenant in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

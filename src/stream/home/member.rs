@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{
-    COMMIT_DELAY_MS_MAX, COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DAMAGED_ROWS_MAX, DEFERRED_MS_MAX,
-    HOME_UNSENT_BYTES_MAX, LOST_LOG_MS, SPARSE_BYTES_MAX, UNDECIDED_BYTES_MAX,
-};
+use glocal_core::limits::{COMMIT_DELAY_MS_MAX, DAMAGED_ROWS_MAX};
 use glocal_core::quota::memory::Reserved;
 use glocal_core::time::Time;
 
@@ -16,7 +13,14 @@ use super::unsent::Unsent;
 use crate::Now;
 use crate::keeper::{Answer, AuditPace, Deadline, Keeper, Operation, Step, apply_changes};
 use crate::key::Key;
+use crate::limits::{
+    COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DEFERRED_MS_MAX, HOME_UNSENT_BYTES_MAX, SPARSE_BYTES_MAX,
+    UNDECIDED_BYTES_MAX,
+};
 use crate::store::{CommitError, KeyRange, Row, Term};
+
+/// Shortest time between two lines in the log about the lost messages of a tenant, in milliseconds.
+const LOST_LOG_MS: u64 = 60_000;
 
 /// Access to the stored rows of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

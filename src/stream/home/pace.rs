@@ -4,8 +4,14 @@
 //! answer is slower than that, so it never waits. Under heavy load the commits would follow each other without a pause, and their
 //! syncs would take the processor. There the pause grows with the commits, until they begin [`COMMIT_PAUSE_US_MAX`] apart.
 
-use glocal_core::limits::{COMMIT_BURST_US, COMMIT_PAUSE_US_MAX, COMMIT_PAUSE_US_PER_OPERATION};
 use glocal_core::time::Time;
+
+use crate::limits::COMMIT_PAUSE_US_MAX;
+
+/// Pause that each operation in a commit adds before the next one, in microseconds: less than a round trip with a sync.
+const COMMIT_PAUSE_US_PER_OPERATION: u64 = 150;
+/// Pauses that an idle home saves up, in microseconds, so that a short burst waits only for the disk.
+const COMMIT_BURST_US: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommitPace {

@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{
-    SURVEY_COPIES_MAX, SURVEY_GAPS_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX,
-    SURVEY_TENANT_QUEUES_MAX,
-};
 use glocal_core::name::SiteName;
 
 use super::Home;
 use crate::Now;
 use crate::keeper::{CopyReport, CopySums, Gap, Queue, RefusalReport, SessionsReport, Storage, StreamReport};
+use crate::limits::{
+    SURVEY_COPIES_MAX, SURVEY_GAPS_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX,
+    SURVEY_TENANT_QUEUES_MAX,
+};
 
 /// Storage and backlog of a home's tenants.
 #[derive(Debug, Default)]

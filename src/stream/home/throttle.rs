@@ -9,11 +9,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{BEHIND_ROOM_BYTES, BEHIND_ROOM_PARTS, BEHIND_ROW_BYTES_MIN};
 
 use super::{Changes, Track};
 use crate::key::Kind;
 use crate::load::{LARGE_VALUE_BYTES, Load, SEPARATED_BYTES};
+
+/// Room that a store has left when it falls behind, in bytes: about one memtable.
+const BEHIND_ROOM_BYTES: u64 = 1024 * 1024;
+/// Divisor of the part of this room that is still free. A tenant that has written as much waits for the checkpoint.
+const BEHIND_ROOM_PARTS: u64 = 4;
+/// Room that a row of weight 1 takes, in bytes: a memtable also has a limit of rows.
+const BEHIND_ROW_BYTES_MIN: u64 = 256;
 
 /// Rows of the commit of one publish: usage, state, index and message. Only the last one is new.
 const SPARSE_COMMIT_ROWS: u64 = 4;

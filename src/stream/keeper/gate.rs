@@ -44,7 +44,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::Extent;
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{HEADERS_BYTES_MAX, OUTBOX_ROOM_MS};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::{RETAINED_PREFIX, ruled_name};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
@@ -59,6 +59,7 @@ use super::requests::answers::rewrite;
 use super::writers::WRITER_HEADER;
 use super::{Author, ConsumerId, Keeper, Owner, Rights, StreamId};
 use crate::config::literal;
+use crate::limits::OUTBOX_ROOM_MS;
 use crate::rows::Stored;
 
 /// Proof that a message may enter a stream.

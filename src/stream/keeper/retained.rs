@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COMMIT_QUANTUM_BYTES, HEADERS_BYTES_MAX, MQTT_PAGE_BYTES};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::Provenance;
 use glocal_core::mqtt::{
     ANSWER_PREFIX, PAGE_FILTERS, Page, PageRequest, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread, ruled_name,
@@ -22,6 +22,7 @@ use super::reading::walk::Walk;
 use super::writers::WRITER_HEADER;
 use super::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::config::{StreamConfig, literal};
+use crate::limits::{COMMIT_QUANTUM_BYTES, MQTT_PAGE_BYTES};
 use crate::rows::{Stored, StreamRow};
 
 /// Page that a request has collected so far.

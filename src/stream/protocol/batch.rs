@@ -4,12 +4,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_PATH_MAX, HEADERS_BYTES_MAX, RAW_BYTES_MAX};
+use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX, RAW_BYTES_MAX};
 use glocal_core::name::RawName;
 
 use super::request::{choice, text};
 use super::{OriginState, Position, list, shared, write_position};
 use crate::codec::{Read, Write};
+use crate::limits::COPY_BATCH_ITEMS_MAX;
 
 /// Messages and deletions that a copy stores in one commit with its new position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX, STREAM_REQUEST_BYTES_MAX};
+use glocal_core::limits::STREAM_REQUEST_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::request::text;
 use super::{VERSION, open};
 use crate::codec::Write;
+use crate::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX};
 
 /// Number that stands where a [`super::Request`] has its purpose.
 const PURPOSE: u8 = 4;

@@ -7,12 +7,18 @@
 //! each block can make the decoder build new tables, however little it contains.
 
 use bytes::Bytes;
-use glocal_core::limits::{
-    COPY_ENCODED_BYTES_MAX, PACKED_BLOCK_BYTES_MIN, PACKED_BYTES_MIN, PACKED_PAUSE_BATCHES_MAX,
-    PACKED_SAVING_PERCENT_MIN,
-};
 
 use crate::codec::{Read, Write};
+use crate::limits::COPY_ENCODED_BYTES_MAX;
+
+/// Smallest batch that is compressed, in bytes. Smaller ones consist mostly of ids, which do not shrink.
+const PACKED_BYTES_MIN: usize = 256;
+/// Least saving for which a batch travels compressed, in percent.
+const PACKED_SAVING_PERCENT_MIN: usize = 10;
+/// Maximum number of batches that are not tried after one that has not shrunk. It bounds the work for random payloads.
+const PACKED_PAUSE_BATCHES_MAX: usize = 31;
+/// Unpacked bytes for each further block of a compressed batch. It bounds the time to unpack. Zstandard makes no smaller blocks.
+const PACKED_BLOCK_BYTES_MIN: usize = 8 * 1024;
 
 /// The fastest level that also codes by entropy, which digits need.
 const LEVEL: i32 = 1;

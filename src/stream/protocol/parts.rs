@@ -6,11 +6,12 @@
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COPY_ENCODED_BYTES_MAX, STREAM_REQUEST_BYTES_MAX};
+use glocal_core::limits::STREAM_REQUEST_BYTES_MAX;
 use serde::Deserialize;
 
 use super::{CopyBatch, Message, Packed, Packer, VERSION, digest};
 use crate::codec::{Read, Write};
+use crate::limits::COPY_ENCODED_BYTES_MAX;
 
 /// First byte of a packed batch, and of its parts.
 const PACKED_VERSION: u8 = 2;

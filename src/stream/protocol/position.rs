@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use glocal_core::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{VERSION, digest, list, open};
 use crate::codec::{Read, Write};
+use crate::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 
 /// Place of a copy in the history of its origin. The copy stores it, and sends it back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

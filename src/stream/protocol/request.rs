@@ -1,11 +1,12 @@
 //! Encodes the replication requests that a source or mirror sends to the stream that it replicates (its *origin*).
 
 use glocal_core::jetstream::is_name;
-use glocal_core::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX, RAW_BYTES_MAX};
+use glocal_core::limits::RAW_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::{Position, VERSION, list, open, write_position};
 use crate::codec::{Read, Write};
+use crate::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX};
 
 /// Request of a copy to its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

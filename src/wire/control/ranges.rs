@@ -1,16 +1,28 @@
 //! Checks that the fields of control frames are within their valid ranges, on encoding and on decoding.
 
 use glocal_core::limits::{
-    ALLOWED_SET_MACS_MAX, BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX, BUNDLE_TRANSFER_BYTES_MAX, CERTIFICATE_BYTES_MAX,
-    CHAIN_CERTIFICATES_MAX, CLIENT_NAME_BYTES_MAX, CODE_BYTES_MAX, HELLO_VERSIONS_MAX, INBOX_PREFIX_BYTES_MAX,
-    LABEL_BYTES_MAX, LEAF_SIGNATURE_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING, NODE_ID_BYTES_MAX, QUALIFIED_BYTES_MAX,
-    QUEUE_GROUP_BYTES_MAX, RAW_BYTES_MAX, ROLE_BYTES_MAX, ROUTED_BYTES_MAX, TEXT_BYTES_MAX, UID_BYTES_MAX,
-    UNSERVED_GROUPS_MAX,
+    ALLOWED_SET_MACS_MAX, BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX, CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX,
+    CLIENT_NAME_BYTES_MAX, LABEL_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING, QUALIFIED_BYTES_MAX, QUEUE_GROUP_BYTES_MAX,
+    RAW_BYTES_MAX, TEXT_BYTES_MAX, UID_BYTES_MAX, UNSERVED_GROUPS_MAX,
 };
 use glocal_core::mesh::topology::BUCKETS;
 use glocal_core::name::{Class, ClassSet};
 
 use super::*;
+use crate::limits::{BUNDLE_TRANSFER_BYTES_MAX, NODE_ID_BYTES_MAX};
+
+/// Largest body of a control message that neighbours route to another broker, in bytes: the frame around it must fit, too.
+const ROUTED_BYTES_MAX: usize = 60 * 1024;
+/// Maximum number of protocol versions in one hello: neighbours of two releases need two.
+const HELLO_VERSIONS_MAX: usize = 16;
+/// Longest role name in a welcome, in bytes.
+const ROLE_BYTES_MAX: usize = 16;
+/// Longest prefix of reply subjects in a welcome, in bytes: `_INBOX.<region>.<agent>.` and a reserve.
+const INBOX_PREFIX_BYTES_MAX: usize = 256;
+/// Longest code of a refusal or error, in bytes.
+const CODE_BYTES_MAX: usize = 64;
+/// Longest signature of a leaf over a link key, in bytes: RSA of 4096 bits.
+const LEAF_SIGNATURE_BYTES_MAX: usize = 512;
 
 /// Names the first field that is out of range.
 type Checked = Result<(), &'static str>;

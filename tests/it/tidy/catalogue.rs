@@ -57,7 +57,7 @@ fn codes_are_unique_and_of_one_form() {
 #[test]
 fn every_limit_says_its_unit_and_reason() {
     let mut breaches = Vec::new();
-    for file in ["src/core/limits", "src/store/limits"].into_iter().flat_map(sources_of) {
+    for file in sources_of("src").into_iter().filter(|file| file.contains("/limits")) {
         let text = super::text(&file).unwrap();
         let mut previous = "";
         for (number, line) in text.lines().enumerate() {

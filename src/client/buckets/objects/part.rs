@@ -7,12 +7,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use glocal_core::limits::{BUCKET_BATCH_MAX, OBJECT_CHUNKS_IN_FLIGHT_MAX};
+use glocal_core::limits::OBJECT_CHUNKS_IN_FLIGHT_MAX;
 
 use super::{ObjectInfo, ObjectStore};
 use crate::buckets::BucketError;
 use crate::buckets::reader::{Reader, Selection, WatchFrom};
 use crate::error::StreamError;
+use crate::limits::BUCKET_BATCH_MAX;
 
 /// Reader of a part of one object; see [`super::Download::into_part`].
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{LANE_BEHIND_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::name::Class;
 use glocal_core::quota::memory::Trim as _;
 use glocal_core::quota::work::Work;
@@ -16,6 +16,7 @@ use glocal_core::time::Time;
 use glocal_wire::frame::is_data;
 
 use super::Lane;
+use crate::limits::LANE_BEHIND_BYTES_MAX;
 
 /// The turn of one lane, and the frames that wait for the next one.
 #[derive(Debug, Default)]

@@ -4,10 +4,7 @@
 
 use bytes::{Buf, Bytes};
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{
-    BROKER_HANDLE_BYTES, CONTROL_BYTES_MAX, HANDLES_PER_BROKER_MAX, LANE_HANDLES_MAX, PRESENCE_COMPARE_MS,
-    SENDER_HANDLE_BYTES, WORK_CONTROL_BYTE, WORK_OPERATION,
-};
+use glocal_core::limits::{CONTROL_BYTES_MAX, PRESENCE_COMPARE_MS};
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Label, NodeId};
@@ -19,6 +16,12 @@ use glocal_wire::control::{self as wire, Control};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
 use super::{BridgeFault, Incoming, Lane, Owed, RemoteBroker, RemoteSender, Turn};
+use crate::limits::{BROKER_HANDLE_BYTES, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES, WORK_OPERATION};
+
+/// Maximum number of broker handles in one lane, for each broker of the fabric. A peer needs one.
+const HANDLES_PER_BROKER_MAX: usize = 2;
+/// Work of a byte of a control frame, in units: such frames have many small fields.
+const WORK_CONTROL_BYTE: u32 = 1;
 
 impl Lane {
     /// Processes the frames that have waited, then those in `bytes`. Frames for which the turn is too short are kept.

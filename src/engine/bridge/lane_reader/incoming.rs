@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_LANES_MAX, BRIDGE_REFUSALS_MAX};
+use glocal_core::limits::BRIDGE_REFUSALS_MAX;
 use glocal_core::mesh::edge::Edge;
 use glocal_core::time::Time;
 
 use super::BridgeFault;
+use crate::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_LANES_MAX};
 use crate::shared::Shared;
 
 /// Tenants that may have lanes on a connection, if the edge allows them.

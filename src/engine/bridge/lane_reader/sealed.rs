@@ -6,14 +6,17 @@
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::Step;
-use glocal_core::limits::{WORK_SEAL, WORK_SEAL_REFUSED};
 use glocal_core::name::QueueGroup;
 use glocal_core::time::Time;
 
 use super::Turn;
+use crate::limits::WORK_SEAL;
 use crate::message::Message;
 use crate::message::seal::{self, Target};
 use crate::shared::Shared;
+
+/// Work of a sealed frame that does not open, in units: a key may have been derived for it.
+const WORK_SEAL_REFUSED: u32 = 400;
 
 /// Returns a copy of the message's `frame` with headers and payload in clear. Returns `None` if the message is dropped.
 #[inline(never)]

@@ -3,11 +3,11 @@
 use bytes::BytesMut;
 use glocal_core::control::RecordError;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::HOPS_MAX;
 use glocal_wire::control::{AnnounceBroker, AnnounceSender, ForgetHandles, Ping, Presence, PresenceEnd, Ready, Routed};
 
 use super::*;
 use crate::driver::Outcome;
+use crate::limits::HOPS_MAX;
 use crate::testing::{
     Client, NODES, NOW, Node, Relayed, arrive, encode, in_group, messages, publish, reset, slice, subscribe,
 };

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::count::{ClassCounters, Drop as DropReason};
-use glocal_core::limits::RUN_BYTES_MAX;
 use glocal_core::name::Class;
 use glocal_core::queue::sched::QueuedFrame;
 use glocal_core::tenant::Tenant;
+
+use crate::limits::RUN_BYTES_MAX;
 
 /// Queue entry: one frame, or several small ones in a row.
 #[derive(Debug)]

@@ -10,10 +10,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::limits::{
-    BYTES_PER_WORK, FANOUT_SESSIONS_MIN, PREPARED_COPIES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RUN_BYTES_MAX,
-    SHARED_PAYLOAD_BYTES_MIN, TARGETS_MAX, WORK_NAMED, WORK_PREPARED_COPY,
-};
+use glocal_core::limits::{BYTES_PER_WORK, QUEUED_FRAME_OVERHEAD_BYTES, TARGETS_MAX};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -28,10 +25,14 @@ use smallvec::SmallVec;
 use super::Batch;
 use super::item::{Frame, Item, append};
 use super::targets::shrunk;
+use crate::limits::{FANOUT_SESSIONS_MIN, PREPARED_COPIES_MAX, RUN_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN, WORK_NAMED};
 use crate::message::encoder::{self, Template};
 use crate::message::{Message, Plain, TargetGroups};
 use crate::shared::Shared;
 use crate::shared::link::{Handles, Link};
+
+/// Work of a prepared copy for a session, in units, without its bytes.
+const WORK_PREPARED_COPY: u32 = 8;
 
 /// Number of bytes that cost as much work as the fixed part of one copy.
 const COPY_WORK_BYTES: usize = WORK_PREPARED_COPY as usize * BYTES_PER_WORK;

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::WORK_SEAL;
 use glocal_core::mesh::routes::Routes;
 use glocal_core::seal::Key;
 use glocal_wire::ext::Addressee;
@@ -14,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::frame_targets;
 use crate::deliver::batch::Batch;
+use crate::limits::WORK_SEAL;
 use crate::message::{Message, TargetGroups, seal};
 use crate::shared::Shared;
 use crate::shared::link::Link;

@@ -2,11 +2,14 @@
 
 use glocal_core::home::{ACK_PREFIX, PULL_PREFIX, WINDOW_HEADER};
 use glocal_core::jetstream::StatusLine;
-use glocal_core::limits::{HEADERS_BYTES_MAX, PULL_BODY_BYTES_MAX};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::queue::pulls::{Amount, Single};
 use glocal_core::time::Time;
 use glocal_wire::nats::header_value;
 use serde_json::Value;
+
+/// Largest body of a pull that the session's broker reads, in bytes. Clients send a tenth of it.
+const PULL_BODY_BYTES_MAX: usize = 1024;
 
 const FIRST_LINE: &str = "NATS/1.0";
 

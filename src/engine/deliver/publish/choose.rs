@@ -5,7 +5,6 @@ use std::sync::Arc;
 use glocal_core::call::is_answer;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
-use glocal_core::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX, WORK_GROUP};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::QueueGroup;
@@ -19,8 +18,12 @@ use super::{Progress, Publisher};
 use crate::deliver::answer;
 use crate::deliver::local::Piece;
 use crate::deliver::queued::takes_from_store;
+use crate::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
+
+/// Work of a queue group that matches a message, in units, without the copy for its member.
+const WORK_GROUP: u32 = 12;
 
 /// Chosen member of a queue group.
 #[derive(Debug)]

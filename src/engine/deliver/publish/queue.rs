@@ -6,10 +6,7 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{Accepted, Receipt, Wanted};
-use glocal_core::limits::{
-    MQTT_LOSSY_LAG_MS_MAX, RELIABLE_WINDOW_BYTES_MIN, REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX,
-    WORK_KEPT,
-};
+use glocal_core::limits::RELIABLE_WINDOW_BYTES_MIN;
 use glocal_core::mesh::routes::Routes;
 use glocal_core::table::Match;
 use glocal_core::time::Time;
@@ -23,11 +20,16 @@ use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::Uncollected;
 use crate::deliver::reliable::{self, Retransmitter};
+use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WORK_KEPT};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 use crate::shared::flows::{
     DeferredMessage, Flow, Kept, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage,
 };
+
+/// Age of the oldest unacknowledged copy for a broker from which its subscribers with QoS 0 lose messages, in milliseconds. Other
+/// messages for that broker wait behind theirs.
+const MQTT_LOSSY_LAG_MS_MAX: u64 = 2_000;
 
 /// Collects the copies for sessions here, after those that `local` has counted already.
 ///

@@ -11,7 +11,6 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::incoming::{Deliverer, Position, Verdict};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
-use glocal_core::limits::DELIVERED_AT_ONCE_MAX;
 use glocal_core::mqtt::stored::{Interest, StoreState, Takers};
 use glocal_core::name::QueueGroup;
 use glocal_core::table::Match;
@@ -27,6 +26,10 @@ use crate::deliver::{answer, home, routed};
 use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, LocalDelivery, OwedAck, StoredDelivery, StoredMessage};
+
+/// Size of a match ([`Match::weight`](crate::table::Match::weight)) above which acknowledged messages of other brokers
+/// are stored first, and then delivered in several turns.
+const DELIVERED_AT_ONCE_MAX: usize = 1_024;
 
 /// Message of another broker for which this broker is a target.
 pub(crate) struct Arrived<'a, 'm> {

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{Due, FirstHop, Receipt, Route, Sending, Wanted};
-use glocal_core::limits::{TURN_WORK, WORK_KEPT};
+use glocal_core::limits::TURN_WORK;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 
 use super::retransmit::Retransmitter;
 use super::{acknowledge_publishes, flush_if_large, probe, takes_copies, way};
 use crate::deliver::forward::relay_to;
+use crate::limits::WORK_KEPT;
 use crate::message::TargetGroups;
 use crate::shared::flows::{DeferredMessage, Flow, StoredMessage};
 

@@ -4,13 +4,13 @@
 //! let other tenants read the subject or send requests to it.
 
 use glocal_core::access::bundle::{Grant, GrantAccess};
-use glocal_core::limits::{CALL_MS, TRACE_LISTED_MAX};
 use glocal_core::name::RawName;
 use glocal_core::policy::{Permit, Rule, Write};
 
 use super::{Step, Tracer};
 use crate::deliver::unreached::Missed;
 use crate::inquiry::Rank;
+use crate::limits::{CALL_MS, TRACE_LISTED_MAX};
 
 /// Note for a refused name of another tenant. It must be the same whether that tenant exists or not.
 pub(super) const MISSING: &str =

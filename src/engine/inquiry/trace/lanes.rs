@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::limits::TRACE_WAITED_MS;
 use glocal_core::mesh::routes::{BrokerIndex, EdgeTargets};
 use glocal_core::name::Class;
 use glocal_core::queue::sched::Backlog;
 
 use super::{Onward, Step, Tracer};
 use crate::deliver::home::HomeCopy;
+use crate::limits::TRACE_WAITED_MS;
 
 impl Tracer<'_> {
     /// Lists a next edge with the state of its lanes. The copy for the `home` has a class of its own.

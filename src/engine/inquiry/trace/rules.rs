@@ -4,12 +4,12 @@
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::Deny;
-use glocal_core::limits::TRACE_LISTED_MAX;
 use glocal_core::name::RawName;
 use glocal_core::site::home_form;
 
 use super::Tracer;
 use crate::inquiry::Rank;
+use crate::limits::TRACE_LISTED_MAX;
 
 impl Tracer<'_> {
     /// Returns the text of a refusal by the tenant's rules.

@@ -5,12 +5,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{TRACE_EDITS_MAX, TRACE_SIMILAR_MAX, TRACE_SIMILAR_WORK_MAX};
 use glocal_core::name::{Filter, REPLY_TOKEN, RawName};
 use glocal_core::policy::Read;
 use glocal_core::tenant::Tenant;
 
+use crate::limits::TRACE_SIMILAR_WORK_MAX;
 use crate::shared::Shared;
+
+/// Maximum number of similar subjects in a trace.
+const TRACE_SIMILAR_MAX: usize = 5;
+/// Maximum number of edits between a subject and a similar one.
+const TRACE_EDITS_MAX: usize = 3;
 
 /// Work for a visit of one subscription, beside that for its characters.
 const VISIT_WORK: usize = 20;

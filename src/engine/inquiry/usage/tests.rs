@@ -1,6 +1,7 @@
-use glocal_core::limits::{USAGE_ENDED_MAX, USAGE_READING_MS, USAGE_STALE_MS};
+use glocal_core::limits::USAGE_READING_MS;
 
 use super::*;
+use crate::limits::{USAGE_ENDED_MAX, USAGE_STALE_MS};
 use crate::session::machine::Machine;
 use crate::testing::{Client, NOW, Node, subscribe};
 

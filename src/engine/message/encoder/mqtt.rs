@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::deny::Deny;
-use glocal_core::limits::{DELIVERY_SUBS_MAX, MQTT_CLIENT_ID_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN};
+use glocal_core::limits::MQTT_CLIENT_ID_BYTES_MAX;
 use glocal_core::queue::notes::Note;
 use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
@@ -12,6 +12,7 @@ use glocal_wire::mqtt::{Qos, names};
 use smallvec::SmallVec;
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template};
+use crate::limits::{DELIVERY_SUBS_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use crate::message::record::{Record, RecordTemplate, Retain, SIDS_PER_FILTER, Share, Tag};
 
 pub(super) struct Mqtt;

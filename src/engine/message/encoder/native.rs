@@ -4,13 +4,13 @@ use std::borrow::Cow;
 
 use bytes::BytesMut;
 use glocal_core::access::identity::Role;
-use glocal_core::limits::DELIVERY_SUBS_MAX;
 use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate};
 use glocal_wire::ext::ExtBuilder;
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template, append, push_answer};
+use crate::limits::DELIVERY_SUBS_MAX;
 use crate::message::Message;
 
 pub(super) struct Native;

@@ -3,13 +3,16 @@
 use std::borrow::Cow;
 
 use bytes::BytesMut;
-use glocal_core::limits::{NATS_COPIES_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use glocal_core::name::{Class, NameForm};
 use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
 use glocal_wire::nats::{MsgTemplate, Refusal, encode_msg_into, encode_msg_prefix_into, no_responders_headers_into};
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template, joined, push_answer};
+use crate::limits::SHARED_PAYLOAD_BYTES_MIN;
+
+/// Number of copies of one message for a NATS session after which the turn may end.
+const NATS_COPIES_MAX: usize = 128;
 
 pub(super) struct Nats {
     /// True if the client reads header blocks.

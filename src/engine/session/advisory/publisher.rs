@@ -7,13 +7,14 @@ use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
-use glocal_core::limits::{HOME_MESSAGE_OVERHEAD_BYTES, RELIABLE_TICK_MS, WORK_OPERATION};
+use glocal_core::limits::{HOME_MESSAGE_OVERHEAD_BYTES, RELIABLE_TICK_MS};
 use glocal_core::name::Class;
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
 use super::{Next, Topic};
+use crate::limits::WORK_OPERATION;
 use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
 use crate::shared::Shared;
 

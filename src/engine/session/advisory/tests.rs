@@ -2,10 +2,11 @@
 
 use glocal_core::access::identity::Role;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{DELIVERY_SUBS_MAX, TURN_WORK, WORK_SESSION_COPY};
+use glocal_core::limits::TURN_WORK;
 
 use super::*;
 use crate::driver::Command;
+use crate::limits::{DELIVERY_SUBS_MAX, WORK_SESSION_COPY};
 use crate::testing::{Client, Got, NOW, Node, messages, principal, subscribe};
 
 impl Advisor {

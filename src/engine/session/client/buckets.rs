@@ -6,7 +6,7 @@
 //! if the client had a nats-server of its own. A mirror has no subjects, and hides nothing. Other protocols name their store.
 
 use glocal_core::home::{API_PREFIX, HomeGroup};
-use glocal_core::limits::{SITE_SEARCH_BYTES_MAX, WORK_PULL_BYTE, WORK_TABLE_NODE};
+use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::name::{Class, RawName};
 use glocal_core::quota::work::Work;
 use glocal_core::site::site_form;
@@ -15,6 +15,10 @@ use serde_json::Value;
 
 use super::publishing::opening;
 use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
+use crate::limits::WORK_PULL_BYTE;
+
+/// Largest body of a search for streams in which a site's broker looks for the subject of a bucket, in bytes.
+const SITE_SEARCH_BYTES_MAX: usize = 2048;
 
 /// Store for a plain name.
 enum Choice {

@@ -3,12 +3,14 @@
 //! A flood of such publishes causes only a few frames per second.
 
 use bytes::BytesMut;
-use glocal_core::limits::UNREACHED_NOTICE_MS;
 use glocal_core::time::Time;
 use glocal_wire::control::Unreached;
 
 use crate::deliver::unreached::Missed;
 use crate::message::encoder::append;
+
+/// Shortest time between two notices that tell a client that its unacknowledged publishes have missed a broker, in milliseconds.
+const UNREACHED_NOTICE_MS: u64 = 250;
 
 /// Notices that the client has not got yet.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, SITE_OPENING_RETRY_MS, WORK_PUBLISH, WORK_TABLE_NODE};
+use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, WORK_TABLE_NODE};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::policy::Rule;
@@ -27,10 +27,14 @@ use crate::deliver::publish::{Progress, Publisher, Reached, publish};
 use crate::deliver::queued::{Entering, Plan};
 use crate::deliver::reliable;
 use crate::driver::Command;
+use crate::limits::WORK_PUBLISH;
 use crate::message::Message;
 use crate::message::matches::{MatchCache, Pause};
 use crate::message::queued::Copies;
 use crate::message::sender::Sender;
+
+/// Interval at which a publisher looks whether its site has read the subjects of its streams, in milliseconds.
+const SITE_OPENING_RETRY_MS: u64 = 10;
 
 /// State that a session keeps from one publish to the next. It is apart from the cache, from which each step borrows its resolution.
 #[derive(Debug)]

@@ -4,13 +4,13 @@
 use glocal_core::access::naming::written_raw;
 use glocal_core::deny::Deny;
 use glocal_core::home::STREAMS_PREFIX;
-use glocal_core::limits::WORK_PULL_BYTE;
 use glocal_core::name::SiteName;
 use glocal_core::site::Addressed;
 use glocal_core::time::Time;
 
 use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
 use crate::deliver::home::pull::{Pull, with_window};
+use crate::limits::WORK_PULL_BYTE;
 use crate::session::puller::Puller;
 
 impl Client {

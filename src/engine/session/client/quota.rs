@@ -7,7 +7,6 @@ use glocal_core::access::naming::written_raw;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX};
-use glocal_core::limits::RATE_TEXTS_PER_SECOND;
 use glocal_core::name::Class;
 use glocal_core::quota::rate::{Admission, Excess, LineLimit, Over, RateLimiter, SessionCommands};
 use glocal_core::tenant::Tenant;
@@ -15,6 +14,7 @@ use glocal_core::time::Time;
 
 use super::pulls::addressed;
 use super::{Client, Outgoing, Unpublished};
+use crate::limits::RATE_TEXTS_PER_SECOND;
 
 /// Rate limiter of one session, with its tenant's counters.
 #[derive(Debug)]

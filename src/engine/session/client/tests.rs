@@ -2,12 +2,12 @@
 
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::delivery::replies::ReplyRoute;
-use glocal_core::limits::FANOUT_SESSIONS_MIN;
 use glocal_core::mesh::routes::BrokerIndex;
 use proptest::prelude::*;
 
 use super::*;
 use crate::deliver::batch::testing::{sent_prepared, without_prepared};
+use crate::limits::FANOUT_SESSIONS_MIN;
 use crate::testing::{NOW, Node, principal, take};
 
 const NAMES: [&str; 5] = ["a", "b", "b.c", "T.tenantA.live.a", "T.tenantA.ctrl.a"];

@@ -24,7 +24,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
-use glocal_core::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
 use glocal_core::mqtt::stored::OpenId;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
@@ -32,6 +31,7 @@ use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 use super::end::{Refusal, for_publish};
 use super::extension::Extension;
 use super::terms::Terms;
+use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
 use crate::message::queued::Copies;
 use crate::session::client::Published;
 use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use glocal_core::home_broker::HomeBroker;
-use glocal_core::limits::{MQTT_FOLLOWERS_MAX, MQTT_STORE_ANSWER_MS_MAX};
 use glocal_core::mqtt::stored::{Attachment, Request, StoreState, Subscription};
 use glocal_core::time::Time;
 
 use crate::message::asked::Asked;
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
+
+/// Longest wait of a connection for an answer of its session store, in milliseconds. It then gives the store up.
+const MQTT_STORE_ANSWER_MS_MAX: u64 = 15_000;
+/// Number of plain messages that follow a retained one through the store, before their publisher waits until all have passed.
+const MQTT_FOLLOWERS_MAX: u8 = 64;
 
 /// Attachment of the connection to the store, also called a *period*. It ends when this is dropped.
 #[derive(Debug)]

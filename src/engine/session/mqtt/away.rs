@@ -5,7 +5,6 @@
 //! into its queue, and counts all others as dropped.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_PARKED_BYTES_MAX, MQTT_PARKED_MESSAGES_MAX, WORK_SESSION_COPY};
 use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Qos;
@@ -15,8 +14,12 @@ use super::outbox::Outbox;
 use super::output::{next_lane, records};
 use super::state::{Phase, State};
 use crate::driver::Command;
+use crate::limits::{MQTT_PARKED_MESSAGES_MAX, WORK_SESSION_COPY};
 use crate::message::record::Record;
 use crate::session::client::Effects;
+
+/// Maximum size of the queued messages of a parked session, in bytes. An empty queue takes one message of any size.
+const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
 
 impl State {
     pub(super) fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {

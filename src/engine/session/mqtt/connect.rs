@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny};
-use glocal_core::limits::{
-    MQTT_CLIENT_ID_BYTES_MAX, MQTT_RECEIVE_MAX, MQTT_TAKEOVER_LOOK_MS, MQTT_TOPIC_ALIASES_MAX, WORK_SUBSCRIPTION,
-};
+use glocal_core::limits::MQTT_CLIENT_ID_BYTES_MAX;
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::Class;
 use glocal_core::queue::session::Dialect;
@@ -18,8 +16,12 @@ use super::end::{MqttEnd, code_of};
 use super::message::{Untranslated, Will};
 use super::state::{Greeting, Phase, Registration, State, Takeover};
 use super::terms::Terms;
+use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::{Client, Effects, Identity};
 use crate::shared::devices::{Claim, SessionKey};
+
+/// Interval at which a new connection looks whether the older one has given up its session, in milliseconds.
+const MQTT_TAKEOVER_LOOK_MS: u64 = 5;
 
 impl MqttSession {
     /// Processes the `CONNECT` at the front of `buffer`. Returns its length, or 0 if it must be passed again.

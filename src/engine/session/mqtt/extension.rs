@@ -1,7 +1,9 @@
 //! Extends an MQTT session's wait for a response of the home while messages are [in transit](crate::deliver::transit).
 
-use glocal_core::limits::{MQTT_COMMIT_MS_MAX, TRANSIT_WAIT_MS_MAX};
+use glocal_core::limits::TRANSIT_WAIT_MS_MAX;
 use glocal_core::time::Time;
+
+use crate::limits::MQTT_COMMIT_MS_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Extension {

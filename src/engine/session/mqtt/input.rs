@@ -1,6 +1,5 @@
 //! Decodes and dispatches the MQTT packets that a client sends after its `CONNECT`.
 
-use glocal_core::limits::{MQTT_RECEIVE_MAX, WORK_OPERATION, WORK_PING};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Code, Limits, MqttError, Next, Packet, Step, encode, next_packet};
 
@@ -8,6 +7,7 @@ use super::connect::check_proxied;
 use super::end::MqttEnd;
 use super::outbox::Reply;
 use super::state::State;
+use crate::limits::{MQTT_RECEIVE_MAX, WORK_OPERATION, WORK_PING};
 use crate::session::client::Effects;
 
 impl State {

@@ -6,9 +6,10 @@
 use glocal_core::access::bundle::Section;
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
-use glocal_core::limits::MQTT_NARROWED_MAX;
 use glocal_core::name::RawFilter;
 use glocal_wire::mqtt::names::is_hidden;
+
+use crate::limits::MQTT_NARROWED_MAX;
 
 /// Returns the parts of a filter that the allow rules give a client. None covers another. Each rule that overlaps the filter uses
 /// one unit of `room`.

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::jetstream::ErrorKind;
-use glocal_core::limits::WORK_OPERATION;
 use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::queue::notes::Note;
 use glocal_core::time::Time;
@@ -14,6 +13,7 @@ use super::end::{MqttEnd, Refusal};
 use super::state::{Phase, State};
 use super::verdict::{Verdict, unretained};
 use crate::deliver::transit;
+use crate::limits::WORK_OPERATION;
 use crate::message::asked::{Asked, WILL_NUMBER};
 use crate::session::client::Effects;
 use crate::shared::devices::Claim;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MEMBERS_PER_WORK, MQTT_UNANSWERED_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mqtt::expiry::has_expired;
 use glocal_core::mqtt::stored::{Acknowledgement, STORED_PACKET_IDS, packet_id};
 use glocal_core::name::Class;
@@ -19,7 +19,11 @@ use glocal_wire::mqtt::names::topic_into;
 use glocal_wire::mqtt::{Code, PropertyWriter, Qos, Step, Version, encode, id};
 
 use super::terms::Terms;
+use crate::limits::MEMBERS_PER_WORK;
 use crate::message::record::{Record, Retain};
+
+/// Size of the unacknowledged deliveries of a persistent session from which it gets no further one, in bytes. They stay in memory.
+const MQTT_UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Number of entries for which an empty queue keeps memory.
 const KEEP_ENTRIES: usize = 4;

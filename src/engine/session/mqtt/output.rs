@@ -6,7 +6,6 @@
 use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{WORK_KEPT, WORK_SESSION_COPY};
 use glocal_core::mqtt::{PAGE_REQUEST, RESPONSE_HEADER, Retained};
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::inbox::Lanes as _;
@@ -21,6 +20,7 @@ use super::end::MqttEnd;
 use super::outbox::Arrival;
 use super::state::{Phase, State};
 use crate::deliver::transit;
+use crate::limits::{WORK_KEPT, WORK_SESSION_COPY};
 use crate::message::asked::Asked;
 use crate::message::record::{Record, Retain};
 use crate::session::client::{Effects, Identity};

@@ -8,12 +8,17 @@
 use std::collections::BTreeSet;
 
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{MQTT_OVERLAP_IDS_MAX, MQTT_OVERLAP_MS, MQTT_PATIENCE_MS_MAX, MQTT_REPEAT_MS_MAX};
+use glocal_core::limits::MQTT_OVERLAP_MS;
 use glocal_core::mqtt::message::mark_of;
 use glocal_core::time::Time;
 
 use super::outbox::Arrival;
+use crate::limits::{MQTT_PATIENCE_MS_MAX, MQTT_REPEAT_MS_MAX};
 use crate::message::record::Record;
+
+/// Maximum number of messages that a session remembers after a takeover to detect their second copy, live or from the store. It may get
+/// further ones twice.
+const MQTT_OVERLAP_IDS_MAX: usize = 65_536;
 
 /// Estimated memory of one id, in bytes.
 const ID_BYTES: usize = 24;

@@ -5,10 +5,7 @@ use std::sync::Arc;
 use glocal_core::access::identity::Credential;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{
-    HEADERS_BYTES_MAX, MQTT_GREETINGS_MAX, MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, RAW_BYTES_MAX, WORK_DECISION,
-    WORK_KEPT,
-};
+use glocal_core::limits::{HEADERS_BYTES_MAX, RAW_BYTES_MAX};
 use glocal_core::mqtt::message::{self as queued, Provenance, Writer};
 use glocal_core::mqtt::stored::{self, StoreState, Takers};
 use glocal_core::mqtt::{RESPONSE_HEADER, RETAIN_REQUEST, Retained};
@@ -22,9 +19,13 @@ use super::end::{MqttEnd, Refusal, code_of};
 use super::message::{Extras, Message, Untranslated, Will, translate};
 use super::state::State;
 use crate::deliver::queued::MqttFacts;
+use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, WORK_DECISION, WORK_KEPT};
 use crate::message::asked::Asked;
 use crate::message::{Body, Full};
 use crate::session::client::{Effects, Outgoing, Published, Unpublished};
+
+/// Number of the first messages of a connection that a slow link between stores never drops.
+const MQTT_GREETINGS_MAX: u8 = 16;
 
 /// Text for a client of MQTT 5 that retains although `CONNACK` has said that it cannot.
 pub(super) const NO_RETAINING: &str = "retained messages need a home for the tenant's streams, of a release with MQTT";

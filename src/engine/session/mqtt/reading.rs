@@ -12,8 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::hash::fnv1a;
 use glocal_core::limits::{
-    MQTT_COMMIT_MS_MAX, MQTT_LIVE_TOPICS_MAX, MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX,
-    QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS,
+    MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS,
 };
 use glocal_core::mqtt::{PAGE_FILTERS, Page, PageRequest, Unread};
 use glocal_core::name::{RawFilter, RawName};
@@ -21,7 +20,11 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
 
 use super::extension::Extension;
+use crate::limits::MQTT_COMMIT_MS_MAX;
 use crate::message::record::{Record, Tag};
+
+/// Maximum number of topics with newly retained messages that a session remembers while it reads retained ones.
+const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
 
 /// Subscription that gets retained messages.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Keeps an MQTT session's subscriptions registered in two places: in the routing table, for live messages, and in the broker's store of
 //! persistent sessions.
 
-use glocal_core::limits::{MQTT_FILTERS_MAX, MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
+use glocal_core::limits::MQTT_FILTERS_MAX;
 use glocal_core::mqtt::stored::{Request, StoreState, Subscription};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Options;
@@ -9,6 +9,7 @@ use glocal_wire::mqtt::names::map_filter;
 
 use super::state::State;
 use super::subscribe::SENDER_LEVEL;
+use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::Effects;
 
 impl State {

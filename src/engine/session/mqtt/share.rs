@@ -6,7 +6,7 @@
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, QUEUE_GROUP_BYTES_MAX, WORK_SESSION_COPY};
+use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, QUEUE_GROUP_BYTES_MAX};
 use glocal_core::mqtt::expiry::renewed_seconds;
 use glocal_core::name::Class;
 use glocal_core::sender;
@@ -17,6 +17,7 @@ use glocal_wire::mqtt::names::has_dollar;
 use super::outbox::Arrival;
 use super::state::{Phase, State};
 use crate::deliver::device::Device;
+use crate::limits::WORK_SESSION_COPY;
 use crate::message::record::Record;
 use crate::message::sender::Sender;
 use crate::session::client::{Effects, Identity};

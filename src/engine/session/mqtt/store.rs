@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::{Credential, Role};
 use glocal_core::home_broker::HomeBroker;
-use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_REPEAT_MS_MAX, MQTT_STORE_RETRY_MS, WORK_SESSION_COPY};
+use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_STORE_RETRY_MS};
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Attachment, Delivery, Event, Open, Opened, Request, StoreState, Takers};
 use glocal_core::name::Class;
@@ -23,6 +23,7 @@ use super::end::{MqttEnd, Refusal};
 use super::outbox::{Arrival, Entry};
 use super::overlap::Overlap;
 use super::state::{Phase, State};
+use crate::limits::{MQTT_REPEAT_MS_MAX, WORK_SESSION_COPY};
 use crate::message::record::{Record, Retain};
 use crate::session::client::Effects;
 

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny};
-use glocal_core::limits::{MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_PREFIX;
 use glocal_core::time::Time;
@@ -19,6 +18,7 @@ use super::reading::Job;
 use super::share::group_of;
 use super::state::{Deferred, State};
 use crate::driver::Command;
+use crate::limits::{MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use crate::message::record::{SIDS_PER_FILTER, Tag};
 use crate::session::client::Effects;
 

@@ -5,7 +5,6 @@
 //! answers, or after the round trip and [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both sessions can live.
 
 use glocal_core::deny::Deny;
-use glocal_core::limits::{MQTT_TAKEOVER_MS_MAX, MQTT_TAKEOVER_ROUND_TRIP_MS_MAX, WORK_DECISION};
 use glocal_core::mesh::routes::{BrokerIndex, Hop};
 use glocal_core::mqtt::session_name;
 use glocal_core::name::RawName;
@@ -15,6 +14,7 @@ use glocal_wire::mqtt::{Code, encode};
 
 use super::end::MqttEnd;
 use super::state::{Phase, State, Takeover};
+use crate::limits::{MQTT_TAKEOVER_MS_MAX, MQTT_TAKEOVER_ROUND_TRIP_MS_MAX, WORK_DECISION};
 use crate::session::client::Effects;
 
 /// First byte of a takeover message. The client id follows.

@@ -1,8 +1,11 @@
 //! The options that an MQTT client has chosen in its `CONNECT`, such as protocol version, keep-alive, session expiry and maximum packet
 //! size.
 
-use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_UNANSWERED_MAX};
+use glocal_core::limits::MQTT_PARKED_SECONDS_MAX;
 use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};
+
+/// Maximum number of deliveries that a client has not acknowledged, unless its own Receive Maximum is lower.
+const MQTT_UNANSWERED_MAX: u16 = 1024;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{AgentRule, Section};
 use glocal_core::access::naming::NamingMode;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{
-    MQTT_NARROWED_MAX, MQTT_PARKED_MESSAGES_MAX, SHARED_PAYLOAD_BYTES_MIN, SLOW_CONSUMER_MS_MAX,
-};
+use glocal_core::limits::SLOW_CONSUMER_MS_MAX;
 use glocal_core::name::Class;
 
 use super::testing::{Device, Hello, V3, V5};
 use super::{DisconnectKind, MqttEnd};
 use crate::fixtures::filter;
+use crate::limits::{MQTT_NARROWED_MAX, MQTT_PARKED_MESSAGES_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use crate::testing::{Got, Node, messages, publish, subscribe};
 
 const NONE: [&str; 0] = [];

@@ -10,10 +10,7 @@
 //!
 //! A session store never refuses a will, so the session ends without waiting for room on the disk.
 
-use glocal_core::limits::{
-    MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_LOOK_MS, MQTT_WILL_WAIT_MS_MAX, RELIABLE_TICK_MS,
-    WORK_EDGE_COPY,
-};
+use glocal_core::limits::RELIABLE_TICK_MS;
 use glocal_core::mqtt::stored::{Publish, Request, StoreState, Takers};
 use glocal_core::name::Class;
 use glocal_core::time::Time;
@@ -24,6 +21,9 @@ use super::farewell::UnderWay;
 use super::message::Will;
 use super::publish::Attempt;
 use super::state::State;
+use crate::limits::{
+    MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_LOOK_MS, MQTT_WILL_WAIT_MS_MAX, WORK_EDGE_COPY,
+};
 use crate::session::client::{Effects, Published};
 
 impl State {

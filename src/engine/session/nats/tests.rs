@@ -1,9 +1,10 @@
 //! Tests of NATS sessions next to native sessions on the same broker.
 
 use glocal_core::access::identity::Role;
-use glocal_core::limits::{OWN_SEARCH_NODES_MAX, TURN_WORK, WORK_DECISION};
+use glocal_core::limits::{OWN_SEARCH_NODES_MAX, TURN_WORK};
 
 use super::*;
+use crate::limits::WORK_DECISION;
 use crate::testing::{Client, Got, NOW, Node, messages, principal, subscribe};
 
 mod naming;

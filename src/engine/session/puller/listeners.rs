@@ -5,7 +5,7 @@
 //! Notices above the tenant's rate wait.
 
 use glocal_core::home::{LEAVE_SUBJECT, LISTEN_SUBJECT};
-use glocal_core::limits::{LISTEN_REPEAT_MS, PULL_REVIEW_INBOXES_MAX, RELIABLE_TICK_MS, WORK_TABLE_NODE};
+use glocal_core::limits::{LISTEN_REPEAT_MS, RELIABLE_TICK_MS, WORK_TABLE_NODE};
 use glocal_core::name::QueueGroup;
 use glocal_core::queue::listeners::Notice;
 use glocal_core::time::Time;
@@ -13,6 +13,7 @@ use glocal_core::time::Time;
 use super::{Note, Puller};
 use crate::deliver::batch::Batch;
 use crate::deliver::home::pull::with_window;
+use crate::limits::PULL_REVIEW_INBOXES_MAX;
 use crate::message::Full;
 
 impl Puller {

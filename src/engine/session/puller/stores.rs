@@ -3,7 +3,7 @@
 
 use glocal_core::home::{CREDIT_SUBJECT, HomeGroup};
 use glocal_core::home_broker::HomeBroker;
-use glocal_core::limits::{WORK_KEPT, WORK_TABLE_NODE};
+use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, RawName, SiteName};
 use glocal_core::site::site_form;
@@ -13,6 +13,7 @@ use super::{Note, Puller};
 use crate::deliver::batch::Batch;
 use crate::deliver::home::enqueue;
 use crate::deliver::publish::{TargetBroker, publish_to_broker};
+use crate::limits::WORK_KEPT;
 use crate::message::{Full, Message};
 
 /// Connection to a store. If any part changes, the store has lost the pulls or cannot answer them.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use glocal_core::access::identity::Role;
 use glocal_core::delivery::reliable::outgoing::Step as Back;
-use glocal_core::limits::{PACKET_BYTES_DEFAULT, PACKET_OVERHEAD_BYTES};
+use glocal_core::limits::PACKET_BYTES_DEFAULT;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::{Destination, RawName};
 use glocal_core::queue::sched::ClassConfig;
@@ -19,6 +19,7 @@ use crate::bridge::lane_reader::LaneReader;
 use crate::bridge::lane_writer::{Due, LaneWriter, StreamWrite};
 use crate::deliver::batch::Batch;
 use crate::deliver::reliable;
+use crate::limits::PACKET_OVERHEAD_BYTES;
 use crate::message::{Message, TargetGroups};
 use crate::testing::{Got, NOW, Node, arrive, principal, subscribe};
 
@@ -191,7 +192,7 @@ proptest! {
                 Step::Sweep => {
                     let link = bridge.from.link(0);
                     let shared = Arc::clone(&bridge.from.shared);
-                    let later = NOW.plus_millis(glocal_core::limits::LANE_IDLE_MS);
+                    let later = NOW.plus_millis(crate::limits::LANE_IDLE_MS);
                     let writes = link.inbox().with(|lanes| bridge.writer.sweep(lanes, &shared, later));
                     bridge.carry(writes, 7);
                 }

@@ -11,13 +11,14 @@ use std::task::{Context, Poll};
 use anyhow::Context as _;
 use bytes::{Buf as _, BytesMut};
 use glocal_client::{Address, ConnectOptions};
-use glocal_core::limits::{BENCH_NATS_LINE_BYTES, MAX_PAYLOAD_BYTES_DEFAULT};
+use glocal_core::limits::MAX_PAYLOAD_BYTES_DEFAULT;
 use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, encode_connect_into, next_server_op};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::limits::BENCH_NATS_LINE_BYTES;
 use crate::mesh::LoadError;
 
 /// Encrypted connection to a server.

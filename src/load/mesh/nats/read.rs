@@ -3,8 +3,10 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::limits::{BENCH_NATS_LINE_BYTES, MAX_PAYLOAD_BYTES_CEILING};
+use glocal_core::limits::MAX_PAYLOAD_BYTES_CEILING;
 use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, next_server_op};
+
+use crate::limits::BENCH_NATS_LINE_BYTES;
 
 const LIMITS: ClientLimits = ClientLimits {
     line_bytes_max: BENCH_NATS_LINE_BYTES,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::deny::Deny;
-use glocal_core::limits::{BRIDGE_HANDSHAKES_MAX, HANDSHAKE_MS_MAX, QUIC_HANDSHAKE_BYTES};
+use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::NodeId;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -15,6 +15,7 @@ use super::{count_failure, identify, refuse_certificate, take};
 use crate::context::Context;
 use crate::edges::status::Transport;
 use crate::edges::tunnels::Counted;
+use crate::limits::{BRIDGE_HANDSHAKES_MAX, QUIC_HANDSHAKE_BYTES};
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::tunnel::{self, Tunnel};
 use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};

@@ -2,13 +2,14 @@
 //! QUIC connection for each tenant.
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::TENANT_BATCHES_MAX;
 use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::shared::link::Link;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+
+use crate::limits::TENANT_BATCHES_MAX;
 
 /// Writes that one connection receives together.
 pub(crate) type Writes = Vec<StreamWrite>;

@@ -4,8 +4,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use glocal_core::limits::TUNNEL_PACKET_BYTES_MAX;
 use tokio::io::{AsyncRead, ReadBuf};
+
+use crate::limits::TUNNEL_PACKET_BYTES_MAX;
 
 const LENGTH_BYTES: usize = 2;
 /// Size of the largest packet with its length, in bytes.

@@ -54,7 +54,7 @@ pub(crate) struct Outer {
 impl Outer {
     pub(super) fn new(stream: TcpStream, is_lossy: Arc<AtomicBool>) -> Self {
         #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(glocal_core::limits::TUNNEL_UNSENT_BYTES);
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(crate::limits::TUNNEL_UNSENT_BYTES);
         let outer = Self { stream, is_lossy, was_lossy: false };
         outer.choose_congestion_control();
         outer

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use futures_util::task::AtomicWaker;
-use glocal_core::limits::TUNNEL_QUEUE_BYTES_MAX;
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -18,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Ends;
 use super::frames::{self, BadLength, FULL_FRAME_BYTES, Frames};
+use crate::limits::TUNNEL_QUEUE_BYTES_MAX;
 
 /// Number of packets that QUIC may send in one call.
 const SEGMENTS: usize = 10;

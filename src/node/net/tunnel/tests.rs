@@ -1,12 +1,12 @@
 //! QUIC through tunnels on pipes.
 
-use glocal_core::limits::TUNNEL_QUEUE_BYTES_MAX;
 use quinn::AsyncUdpSocket as _;
 use quinn::udp::Transmit;
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 
 use super::*;
+use crate::limits::TUNNEL_QUEUE_BYTES_MAX;
 
 fn ends() -> Ends {
     Ends { local: ([127, 0, 0, 1], 1).into(), remote: ([127, 0, 0, 1], 2).into(), is_lossy: Arc::default() }

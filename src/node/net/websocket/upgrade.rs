@@ -4,10 +4,14 @@
 use std::io;
 use std::time::Duration;
 
-use glocal_core::limits::{WEBSOCKET_HEADERS_MAX, WEBSOCKET_REQUEST_BYTES_MAX};
 use httparse::{EMPTY_HEADER, Request, Status};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+
+/// Maximum size of the HTTP request that opens a WebSocket, in bytes. Browsers add their cookies to it.
+const WEBSOCKET_REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of header fields in that request.
+const WEBSOCKET_HEADERS_MAX: usize = 128;
 
 /// Time for a refused client to read the answer. Closing with unread input would reset the connection.
 const LINGER: Duration = Duration::from_millis(250);

@@ -5,7 +5,6 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_core::limits::EXPORT_STALL_MS_MAX;
 use glocal_core::name::{SiteName, TenantId};
 use glocal_store::{EncryptedStore, Import, ImportTarget, Inspection, Keys, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -23,6 +22,9 @@ use crate::ops::protocol::{Refusal, encode};
 use crate::os::state::STORE_FILE;
 use crate::os::user;
 use crate::streams::served_store;
+
+/// Longest time that an export or import waits for the operator's command to take or give bytes, in milliseconds.
+const EXPORT_STALL_MS_MAX: u64 = 60_000;
 
 /// Carries out a command, however long it takes, and answers it.
 pub(super) async fn answer(context: &Context, command: Command, stream: BufReader<UnixStream>) -> io::Result<()> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::inquiry::inquiry_name;
-use glocal_core::limits::{INQUIRY_PAUSE_MS, RELIABLE_TICK_MS};
+use glocal_core::limits::RELIABLE_TICK_MS;
 use glocal_core::policy::DenyLine;
 use glocal_core::sender;
 use glocal_core::tenant::Tenant;
@@ -25,6 +25,9 @@ use tokio::sync::Semaphore;
 use super::{Job, disconnect, own_site};
 use crate::context::Context;
 use crate::ops::protocol::{Refusal, RefusalCode, encode, parse_question};
+
+/// Pause after each inquiry of a queue, in milliseconds. It limits the rate to 20 per second.
+const INQUIRY_PAUSE_MS: u64 = 50;
 
 /// Starts a task for each new queue, until the node ends.
 pub(crate) async fn serve(context: Context) {

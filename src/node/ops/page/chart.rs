@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use glocal_core::limits::{PAGE_HISTORY_MS, PAGE_LEADERS_MAX, PAGE_SAMPLE_MS_MIN};
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
 use super::table::first_by;
+use crate::limits::{PAGE_HISTORY_MS, PAGE_LEADERS_MAX, PAGE_SAMPLE_MS_MIN};
 
 /// Number of parts that a chart shows. More colours cannot be told apart.
 const LINES: usize = 5;

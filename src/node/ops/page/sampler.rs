@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use glocal_core::limits::{PAGE_CLOSED_FACTOR, PAGE_SAMPLE_ITEMS, PAGE_SAMPLE_MS_MIN};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::Time;
 use glocal_stream::home::Survey;
@@ -13,7 +12,11 @@ use super::chart::Chart;
 use super::edges::{self, OwnEdges};
 use super::tenants::{self, Traffics, name};
 use crate::context::Context;
+use crate::limits::{PAGE_SAMPLE_ITEMS, PAGE_SAMPLE_MS_MIN};
 use crate::ops::problems::look::{Look, Patience, look};
+
+/// Factor by which samples are rarer while no page is open. They let a new page show the past.
+const PAGE_CLOSED_FACTOR: u64 = 5;
 
 /// Holder of the samples. Its lock also lets only one answer be made at a time.
 #[derive(Debug, Default)]

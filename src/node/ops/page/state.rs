@@ -1,6 +1,5 @@
 //! Builds the response to `/page/state`: everything that the operators' web page shows at one time.
 
-use glocal_core::limits::PAGE_PROBLEMS_MAX;
 use serde_json::{Value, json};
 
 use super::sampler::{Sampler, Samples};
@@ -10,6 +9,9 @@ use crate::context::Context;
 use crate::ops::problems::Findings;
 use crate::ops::problems::look::edges::reachable;
 use crate::ops::protocol::status::Outlook;
+
+/// Number of problems that the page lists, and of notes. It counts the others.
+const PAGE_PROBLEMS_MAX: usize = 40;
 
 /// Returns the report.
 ///

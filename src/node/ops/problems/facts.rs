@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PROBLEM_CONNECTING_MS;
 use glocal_core::name::SiteName;
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::shell_word;
@@ -16,6 +15,7 @@ use crate::control_queue::KnownEdge;
 use crate::controller::brokers::{BrokerState, BrokerStatus};
 use crate::controller::health::Reason;
 use crate::edges::status::Failure;
+use crate::limits::PROBLEM_CONNECTING_MS;
 use crate::ops::protocol::status::{BundleStatus, Cell, Outlook};
 use crate::os::last_backup::LastBackup;
 use crate::trust::ending::Certificates;

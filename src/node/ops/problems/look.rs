@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
-use glocal_core::limits::PROBLEM_LOOK_MS_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::text::shell_word;
@@ -21,6 +20,7 @@ use super::{Findings, find};
 use crate::context::Context;
 use crate::control_queue::KnownEdge;
 use crate::controller::brokers::BrokerStatus;
+use crate::limits::PROBLEM_LOOK_MS_MAX;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::status::{BundleStatus, Outlook};
 use crate::os::last_backup::LastBackup;

@@ -3,7 +3,7 @@
 //! A lost broker is critical only for the one who watches it: the controller, or every broker of a fabric without one. Otherwise one
 //! site that is cut off would turn all others red.
 
-use glocal_core::limits::{PROBLEM_CONNECTING_MS, PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
+use glocal_core::limits::{PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
 use glocal_core::outcome::ClientNames;
 
 use super::facts::{Facts, Outage, OwnEdge, SlowPath, Standing};
@@ -12,6 +12,7 @@ use crate::control_queue::KnownEdge;
 use crate::controller::brokers::BrokerState;
 use crate::controller::health::Reason;
 use crate::edges::status::Failure;
+use crate::limits::PROBLEM_CONNECTING_MS;
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();

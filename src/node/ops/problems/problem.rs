@@ -1,10 +1,13 @@
 //! Builds problems, and the words that several of them need.
 
-use glocal_core::limits::{PROBLEM_CLIENTS_MAX, PROBLEM_LASTING_MS};
+use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::outcome::ClientNames;
 
 use crate::controller::health::Reason;
 pub(super) use crate::ops::protocol::problems::{Level, Problem};
+
+/// Maximum number of clients that one problem lists. It counts the others.
+const PROBLEM_CLIENTS_MAX: usize = 100;
 
 /// Next command of a problem. Each name in it must have passed [`glocal_core::text::shell_word`].
 #[derive(Clone, Debug)]

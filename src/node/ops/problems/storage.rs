@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_LOOK_MS_MAX};
+use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::outcome::Room;
 use glocal_stream::keeper::{Queue, QueueState, Storage};
 
@@ -11,6 +11,7 @@ use super::facts::{Facts, Owner, Use};
 use super::problem::{Level, Problem, counted};
 use super::refusals::quota_remedy;
 use crate::controller::health::Reason;
+use crate::limits::PROBLEM_LOOK_MS_MAX;
 use crate::ops::protocol::status::SiteOutlook;
 
 /// Remaining time from which a quota or a disk is a problem, in seconds.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{HEALTH_PROBLEMS_MAX, PROBLEM_LASTING_MS};
+use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{Class, SiteName};
 use glocal_core::outcome::{ClientNames, Room};
 use glocal_stream::home::Survey;
@@ -16,6 +16,7 @@ use super::*;
 use crate::controller::brokers::{BrokerState, BrokerStatus};
 use crate::controller::health::Reason;
 use crate::edges::status::Failure;
+use crate::limits::HEALTH_PROBLEMS_MAX;
 use crate::watch::incidents::IncidentKind;
 
 const ACME: TenantKey = TenantKey(0);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{Bundle, Revocation};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::limits::STATUS_PROBLEMS_MAX;
 use glocal_core::name::{Class, SiteName, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
@@ -21,6 +20,9 @@ use crate::ops::protocol::edges::Bridge;
 use crate::ops::protocol::status::{
     BundleStatus, ClassCounts, EdgeSummary, Revoked, Scope, Status, TenantStatus, WaitingCopy,
 };
+
+/// Maximum number of problems in a broker's status. It counts the others.
+const STATUS_PROBLEMS_MAX: usize = 1_000;
 
 /// Returns the report, or `None` while the broker ends.
 pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Option<Status> {

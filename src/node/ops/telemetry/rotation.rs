@@ -6,8 +6,10 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use glocal_core::limits::LOG_FILE_BYTES_MAX;
 use glocal_files::SECRET;
+
+/// Size at which a broker in the background begins a new log file, in bytes: about 80,000 lines. It keeps one older file.
+const LOG_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Gives standard error a new file at `path`, if its present one is full. So the broker's final error is in the newest file, too.
 pub(super) fn rotate_standard_error(path: &Path) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{Revocation, TenantAnswer, TenantChange, TenantRequest};
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST, TENANT_PART_BYTES_MAX};
+use glocal_core::limits::TENANT_PART_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::quota::rate::TokenBucket;
 use glocal_wire::bundle::{SignedRequest, encode_answer};
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::context::Context;
 use crate::controller::enrolment::Records;
+use crate::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST};
 use crate::reloader::resigner::Waiting;
 use crate::trust::unix_now;
 

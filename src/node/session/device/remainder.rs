@@ -10,7 +10,7 @@ use std::task::Poll;
 
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{MQTT_PARKED_RESERVED_BYTES, MQTT_PARKED_SECONDS_MAX};
+use glocal_core::limits::MQTT_PARKED_SECONDS_MAX;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
@@ -21,6 +21,7 @@ use glocal_engine::session::mqtt::{DisconnectKind, MqttSession};
 use crate::clients::parking::Ticket;
 use crate::context::Context;
 use crate::effects::{self, Caller};
+use crate::limits::MQTT_PARKED_RESERVED_BYTES;
 use crate::session::alarms::Alarms;
 use crate::session::presence::{self, Listing, Presence};
 use crate::session::pump::Event;

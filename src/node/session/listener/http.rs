@@ -11,7 +11,7 @@ use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
 use glocal_core::deny::Deny;
-use glocal_core::limits::{HANDSHAKE_MS_MAX, HTTP_PIPE_BYTES, HTTP_RESERVED_BYTES};
+use glocal_core::limits::{HANDSHAKE_MS_MAX, HTTP_PIPE_BYTES};
 use glocal_core::quota::memory::Owner;
 use glocal_core::quota::rate::Admission;
 use glocal_engine::session::machine::Machine as _;
@@ -23,6 +23,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{accept, native, tls_handshake};
 use crate::context::Context;
+use crate::limits::HTTP_RESERVED_BYTES;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::read_ahead::Transport;
 use crate::session;

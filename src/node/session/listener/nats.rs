@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::NATS_TLS_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::{Refusal, ServerInfo};
 use tokio::io::AsyncWriteExt;
@@ -19,6 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{TlsStream, accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
+use crate::limits::NATS_TLS_MS_MAX;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::os::random::rand_u64;
 use crate::session;

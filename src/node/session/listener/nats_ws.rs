@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Escaped;
-use glocal_core::limits::NATS_TLS_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -17,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
+use crate::limits::NATS_TLS_MS_MAX;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::websocket::{self, Frames, Service};
 use crate::os::random::rand_u64;

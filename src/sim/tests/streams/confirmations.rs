@@ -1,7 +1,7 @@
 //! The confirmation of a copy rides on the origin's next commit, and its loss does no harm.
 
-use glocal_core::limits::DEFERRED_MS_MAX;
 use glocal_stream::key::Kind;
+use glocal_stream::limits::DEFERRED_MS_MAX;
 
 use super::stores::{HOME, PLANT, Stores, TENANT, padding};
 use super::*;

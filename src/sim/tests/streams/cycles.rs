@@ -1,8 +1,8 @@
 //! Timing and fairness of commit cycles.
 
-use glocal_core::limits::{GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX};
 use glocal_core::name::SiteName;
 use glocal_stream::home::Totals;
+use glocal_stream::limits::{GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX};
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn a_small_tenant_waits_for_no_commit_of_a_flood() {
     for flood in [("q.a", &large[..256]), ("q.a", &large), ("$JS.API.STREAM.INFO.Q", ""), (NEXT, "100")] {
         let beside = longest_wait(Some(flood));
         println!("{} of {} bytes: {beside} µs, {alone} without the flood", flood.0, flood.1.len());
-        assert!(beside <= alone + glocal_core::limits::COMMIT_PAUSE_US_MAX);
+        assert!(beside <= alone + glocal_stream::limits::COMMIT_PAUSE_US_MAX);
     }
 }
 
@@ -459,7 +459,7 @@ fn a_tenant_with_unsent_messages_waits_alone_and_loses_none() {
     assert!(world.take(other).is_some());
 
     let mut published = 0;
-    let most = usize::try_from(glocal_core::limits::HOME_UNSENT_BYTES_MAX).unwrap() / payload.len();
+    let most = usize::try_from(glocal_stream::limits::HOME_UNSENT_BYTES_MAX).unwrap() / payload.len();
     while let Some(unsent) = world.unsent.replace(Vec::new()).filter(|unsent| !unsent.is_empty()) {
         assert!(unsent.len() <= most + 10, "{} wait", unsent.len());
         published += unsent.len();

@@ -1,10 +1,13 @@
 //! Validates the settings of JetStream's priority groups, by which a consumer chooses among its waiting pull requests.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{PIN_NS_DEFAULT, PRIORITY_GROUP_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::ConsumerConfig;
+use crate::limits::PIN_NS_DEFAULT;
+
+/// Maximum length of the name of a priority group in bytes, as in nats-server.
+const PRIORITY_GROUP_BYTES_MAX: usize = 16;
 
 /// Rule by which a consumer chooses among its waiting pulls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

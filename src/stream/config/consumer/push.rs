@@ -2,11 +2,11 @@
 
 use glocal_core::home::is_for_home;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::HEARTBEAT_MS_MIN;
 use glocal_core::name::{QueueGroup, RawFilter};
 
 use super::{AckPolicy, ConsumerConfig};
 use crate::config::{Retention, StreamConfig, literal};
+use crate::limits::HEARTBEAT_MS_MIN;
 
 impl ConsumerConfig {
     /// Returns true if the consumer sends its messages to the subscribers of a subject, and takes no pulls.

@@ -12,17 +12,24 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{
-    BACKLOG_EXCESS_FACTOR, BACKLOG_PARTS_MAX, BACKLOG_WRITERS_MAX, RESERVE_PERIOD_NS, RESERVE_PERIODS,
-    RESERVE_SAVE_MS_PER_WRITER, RESERVE_SAVED_AT_ONCE_MAX,
-};
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Ledger, Resource};
 use crate::config::{Discard, limit};
 use crate::keeper::{ConsumerId, Keeper, StreamId};
 use crate::key::Kind;
+use crate::limits::{BACKLOG_EXCESS_FACTOR, RESERVE_PERIOD_NS, RESERVE_PERIODS};
 use crate::rows::Written;
+
+/// Maximum number of writers that a site tells apart for one tenant. Further ones have no reserve, and share one account.
+const BACKLOG_WRITERS_MAX: usize = 16_384;
+/// Maximum number of parts into which a site divides the uncollected messages of one stream. It credits a part when the home has all of it.
+const BACKLOG_PARTS_MAX: usize = 16;
+/// Time for which a site waits before it stores the counts of a stream's writers again, in milliseconds for each writer. A thousand
+/// writers then cost about 4 kB/s while their counts grow quickly.
+const RESERVE_SAVE_MS_PER_WRITER: u64 = 10;
+/// Number of writers of a stream up to which a site does not wait for that.
+const RESERVE_SAVED_AT_ONCE_MAX: usize = 64;
 
 /// Estimated memory of one writer of one log, with its account and its entries in the parts, in bytes.
 const WRITER_BYTES: u64 = 640;

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::ROW_CACHE_MS;
 use glocal_core::quota::rate::{RateLimits, TokenBucket};
 use glocal_core::time::Time;
 
@@ -18,6 +17,7 @@ use super::ledger::{AccountId, VirtualClocks};
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::consuming::flow::Session;
 use crate::keeper::{Address, Keeper, Owner, StreamId};
+use crate::limits::ROW_CACHE_MS;
 use crate::rows::Open;
 
 /// Kind of work that no publish has paid for.

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::jetstream::duration_ns;
-use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, HEADERS_BYTES_MAX, TTL_NS_MIN};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 
 use crate::config::StreamConfig;
 use crate::keeper::gate::Admission;
@@ -17,6 +17,7 @@ use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::{Keeper, StepError, StreamId};
 use crate::key::{Key, Kind};
+use crate::limits::{DEAD_LETTER_RESERVE_BYTES, TTL_NS_MIN};
 use crate::rows::Entry;
 
 /// Header that makes a message a marker.

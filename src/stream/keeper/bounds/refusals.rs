@@ -7,13 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS, QUOTA_FULL_BYTES, REFUSAL_RECORDS_MAX};
+use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
 use glocal_core::outcome::{ClientNames, RefusedClients, Room};
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Resource};
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, Operation, StreamId};
+
+/// Number of a store's records of refusals from which on further full streams of the tenant share one.
+const REFUSAL_RECORDS_MAX: usize = 32;
+/// Free part of a quota below which it counts as full, in bytes: the size of a large reading. In a small quota, it is one percent.
+const QUOTA_FULL_BYTES: u64 = 4_096;
 
 /// Recent refusals of one cause.
 #[derive(Clone, Debug, PartialEq, Eq)]

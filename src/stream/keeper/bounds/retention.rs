@@ -2,7 +2,6 @@
 //! leave behind.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use glocal_core::time::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,6 +13,7 @@ use crate::keeper::reading::walk::Walk;
 use crate::keeper::steps::job::Scope;
 use crate::keeper::{ConsumerId, Keeper, Operation, Progress, RemovalKind, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::UNSUMMARIZED_MESSAGES_MAX;
 use crate::rows::Entry;
 use crate::summary::SPAN;
 

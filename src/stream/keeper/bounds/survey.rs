@@ -7,12 +7,13 @@
 
 use std::cmp::Reverse;
 
-use glocal_core::limits::{PROBLEM_RECENT_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::limits::PROBLEM_RECENT_MS;
 use glocal_core::time::Time;
 
 use crate::Now;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::{Keeper, Quota, Totals};
+use crate::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 use crate::rows::Phase;
 
 /// Usage and backlog of one tenant.

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
 use glocal_core::jetstream::duration_ns;
-use glocal_core::limits::{FINISHED_DELIVERIES_MAX, ROW_CACHE_MS};
 use glocal_core::name::Tokens;
 use glocal_core::site::{Addressed, home_form};
 
@@ -21,7 +20,11 @@ use crate::keeper::state::catalog::Catalog;
 use crate::keeper::{
     Address, Answer, ConsumerId, Deadline, Finished, Operation, Owner, Progress, Sites, StepError, done,
 };
+use crate::limits::ROW_CACHE_MS;
 use crate::rows::{Open, Phase};
+
+/// Number of acknowledged deliveries that the home remembers for each tenant, to answer a repeated acknowledgement again.
+const FINISHED_DELIVERIES_MAX: usize = 65_536;
 
 /// Body of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use glocal_core::limits::{DEAD_MESSAGES_MAX, LEASE_MS_MIN};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
@@ -17,6 +16,7 @@ use crate::keeper::reading::latest::Chosen;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::{Cache, ConsumerId};
 use crate::key::{Key, Kind};
+use crate::limits::{DEAD_MESSAGES_MAX, LEASE_MS_MIN};
 use crate::rows::{ConsumerRow, OPEN_BLOCK, Open, PENDING_BLOCK, Pending, Phase, PositionRow};
 use crate::store::KeyRange;
 

@@ -1,7 +1,6 @@
 //! Dead letters: messages that a consumer has given up, and the redrive that delivers them again.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::DEAD_LETTER_RESERVE_BYTES;
 use serde_json::{Value, json};
 
 use super::host::Consumers;
@@ -13,6 +12,7 @@ use crate::keeper::requests::advisory::{Event, reason_text};
 use crate::keeper::requests::answers::Page;
 use crate::keeper::steps::job::Scope;
 use crate::keeper::{ConsumerId, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::limits::DEAD_LETTER_RESERVE_BYTES;
 use crate::rows::{Entry, Open, Phase};
 
 impl Consumers<'_> {

@@ -2,7 +2,7 @@
 //! to acknowledge it, has expired.
 
 use glocal_core::jetstream::{ErrorKind, StatusLine};
-use glocal_core::limits::{ACK_PENDING_MAX, LEASE_MS_MIN, PACED_PULL_MS_MAX, STREAM_RETRY_MS};
+use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::time::Time;
 
 use super::host::{Consumers, Parts};
@@ -12,7 +12,11 @@ use crate::config::{AckPolicy, PriorityPolicy, Synced};
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::{Answer, ConsumerId, Deadline, Owner, Progress, StepError, Target, done};
+use crate::limits::{LEASE_MS_MIN, STREAM_RETRY_MS};
 use crate::rows::{Open, Phase};
+
+/// Longest time that a rate limit keeps a served pull with `no_wait` open, in milliseconds. Clients wait five times as long.
+const PACED_PULL_MS_MAX: u64 = 1000;
 
 /// Reason why a consumer delivers nothing now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

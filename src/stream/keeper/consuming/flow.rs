@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::home::{CREDIT_SUBJECT, END_PREFIX, LEAVE_SUBJECT, LISTEN_SUBJECT};
 use glocal_core::jetstream::StatusLine;
-use glocal_core::limits::WINDOW_IDLE_MS;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
 use super::host::{Consumers, Parts};
 use super::pull::Pull;
 use crate::keeper::{Address, Operation, Owner};
+use crate::limits::WINDOW_IDLE_MS;
 
 /// Session of a client, as in its [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

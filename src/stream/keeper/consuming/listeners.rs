@@ -12,9 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, StatusLine};
-use glocal_core::limits::{
-    LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_LISTENERS_MAX, TENANT_PULLS_MAX,
-};
+use glocal_core::limits::TENANT_LISTENERS_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::time::Time;
 
@@ -22,6 +20,7 @@ use super::host::{Consumers, Parts};
 use super::pull::{Pull, Pulls, window_bytes};
 use crate::config::ConsumerConfig;
 use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Rights};
+use crate::limits::{LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_PULLS_MAX};
 
 /// Identity of a listener. The listeners of one consumer are next to each other in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

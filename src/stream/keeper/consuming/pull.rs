@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use glocal_core::home::WINDOW_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
-use glocal_core::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_MAX, PULL_PRIORITY_WAIT_MS, TENANT_PULLS_MAX};
 use glocal_core::time::Time;
 use serde::Deserialize;
 
@@ -20,7 +19,11 @@ use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::requests::api::check_api_level;
 use crate::keeper::{Address, Answer, ConsumerId, Operation, Output, Owner, Rights, StepError};
+use crate::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_WAIT_MS, TENANT_PULLS_MAX};
 use crate::rows::PositionRow;
+
+/// Highest number for the priority of a pull, as in nats-server. The lowest number is served first.
+const PULL_PRIORITY_MAX: i64 = 9;
 
 /// Body of a pull request. Times are in nanoseconds.
 #[derive(Debug, Default, Deserialize)]

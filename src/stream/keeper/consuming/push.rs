@@ -8,7 +8,6 @@
 
 use glocal_core::home::FLOW_PREFIX;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{UNANSWERED_BYTES_MAX, UNANSWERED_BYTES_MIN};
 use glocal_core::site::home_form;
 use glocal_core::time::Time;
 
@@ -19,7 +18,11 @@ use super::listeners::Listeners;
 use crate::config::ConsumerConfig;
 use crate::keeper::bounds::budget::{Amount, Work};
 use crate::keeper::{Answer, ConsumerId, Operation, Owner};
+use crate::limits::UNANSWERED_BYTES_MIN;
 use crate::rows::{Open, Phase, PositionRow};
+
+/// Size to which answers double this amount, in bytes. Clients buffer at least twice as much.
+const UNANSWERED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Heartbeats and flow control of a consumer, while it has listeners.
 #[derive(Debug, Default)]

@@ -12,13 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 
-use glocal_core::limits::STREAM_FILTER_TOKENS_MAX;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use super::consumer::Consumer;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::state::catalog::Hash;
 use crate::keeper::{Cache, ConsumerId, StreamId};
+use crate::limits::STREAM_FILTER_TOKENS_MAX;
 
 /// Number of bytes of a subject that are hashed for the cost of one visit.
 const HASHED_BYTES_PER_VISIT: usize = 32;

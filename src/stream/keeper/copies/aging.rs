@@ -8,7 +8,6 @@
 //! mirror or that of a bucket copies its origin again.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS, MIRROR_EARLY_NS_MAX};
 use glocal_core::time::Time;
 
 use super::host::{Copies, Parts};
@@ -16,7 +15,11 @@ use crate::clock::Clock;
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Owner, SourceId, StreamId};
 use crate::key::Kind;
+use crate::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS};
 use crate::rows::Entry;
+
+/// Longest time for which a mirror waits until its origin expires what the mirror has expired, in nanoseconds. A slow link can delay a batch as long.
+const MIRROR_EARLY_NS_MAX: u64 = 60_000_000_000;
 
 /// Knowledge of a mirror about the clock of its origin. It is not stored.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
-use glocal_core::limits::{COPY_PATH_MAX, COPY_PAUSE_MS_MIN};
+use glocal_core::limits::COPY_PATH_MAX;
 use glocal_core::name::RawFilter;
 
 use super::aging::Aging;
@@ -18,6 +18,7 @@ use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{ConsumerId, Progress, SourceId, StepError, StreamId};
+use crate::limits::COPY_PAUSE_MS_MIN;
 use crate::protocol::Message;
 use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
 

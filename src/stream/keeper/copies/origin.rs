@@ -18,7 +18,6 @@
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::FIRST_SEQUENCE_MAX;
 use glocal_core::name::RawFilter;
 use serde_json::json;
 
@@ -31,6 +30,7 @@ use crate::keeper::state::catalog::{Catalog, config_bytes};
 use crate::keeper::steps::job::Scope;
 use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::FIRST_SEQUENCE_MAX;
 use crate::protocol::{CopyBatch, Definition, Mode, Position, Request, Start, Want, consumer_name};
 use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
 

@@ -8,7 +8,6 @@
 
 use glocal_core::home::{subject_overlaps, subjects_collide};
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::CLAIM_WAIT_MS_MAX;
 use glocal_core::mqtt::{ANSWER_PREFIX, RETAINED_PREFIX};
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
@@ -18,6 +17,9 @@ use crate::config::{StreamConfig, Transform};
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, Target, done};
 use crate::protocol::{Request, Want, refusal};
+
+/// Longest time that a site waits for the home's consent to the subjects of a stream, in milliseconds. Clients wait for 5 s.
+const CLAIM_WAIT_MS_MAX: u64 = 3_000;
 
 /// Answer of a home that has no objection.
 const GRANTED: &str = r#"{"success":true}"#;

@@ -11,9 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER};
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{
-    ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX, ATOMIC_BATCHES_MAX, BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX,
-};
+use glocal_core::limits::{ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use serde_json::json;
@@ -30,6 +28,10 @@ use crate::keeper::requests::api::check_api_level;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::state::catalog::{Hash, matches};
 use crate::keeper::{Author, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::limits::{BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX};
+
+/// Maximum number of open atomic batches of one stream, as in nats-server.
+const ATOMIC_BATCHES_MAX: usize = 50;
 
 /// Estimated memory of a waiting message besides its contents, in bytes.
 const MESSAGE_BYTES: u64 = 512;

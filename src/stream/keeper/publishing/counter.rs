@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use glocal_core::home::PATH_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPIED_COUNTER_CHARS_MAX, COUNTER_CHARS_MAX, HEADERS_BYTES_MAX};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use num_bigint::BigInt;
 use serde::Deserialize;
 
@@ -18,6 +18,7 @@ use super::headers::raw_value;
 use crate::keeper::gate::Publish;
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
+use crate::limits::{COPIED_COUNTER_CHARS_MAX, COUNTER_CHARS_MAX};
 use crate::rows::Stored;
 
 /// Header with [`Counter::sources`] as JSON.

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX, FAST_BATCH_FLOW_MAX, FAST_BATCHES_MAX};
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
@@ -16,6 +15,12 @@ use super::publish::{BatchEnd, Receipt};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::requests::answers::error_json;
 use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::limits::{BATCH_ID_BYTES_MAX, BATCH_IDLE_MS_MAX};
+
+/// Maximum number of open fast batches of one stream, as in nats-server.
+const FAST_BATCHES_MAX: usize = 1000;
+/// Maximum number of messages of a fast batch between two confirmations, as in nats-server.
+const FAST_BATCH_FLOW_MAX: u64 = 500;
 
 const SUFFIX: &str = ".$FI";
 /// Estimated memory of an open batch, in bytes.

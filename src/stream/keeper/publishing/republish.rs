@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::home::PATH_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::OUTBOX_BYTES_MAX;
 use glocal_core::origin::ORIGIN_HEADER;
 use glocal_core::time::Time;
 
@@ -23,6 +22,7 @@ use crate::keeper::gate::{Locked, Stop};
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::limits::OUTBOX_BYTES_MAX;
 use crate::rows::{Entry, Stored};
 
 /// Estimated memory of a waiting message besides its contents, in bytes.

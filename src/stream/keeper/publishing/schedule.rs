@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use glocal_core::jetstream::duration_ns;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{SCHEDULE_PERIOD_NS_MIN, STREAM_RETRY_MS};
 use glocal_core::name::RawName;
 use glocal_core::origin::ORIGIN_HEADER;
 use jiff::tz::TimeZone;
@@ -23,7 +22,11 @@ use crate::keeper::gate::{Admission, Locked, Publish};
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
 use crate::key::{Key, Kind};
+use crate::limits::STREAM_RETRY_MS;
 use crate::rows::{Entry, Stored};
+
+/// Shortest period of a repeated schedule, in nanoseconds: one publish must not cause a flood.
+const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
 
 /// Beginnings of the headers that the copy does not get.
 const DROPPED: [&str; 6] =

@@ -2,7 +2,6 @@
 //!
 //! Pages follow the sequences. Unlike the times of schedules, these do not change between two pages.
 
-use glocal_core::limits::{SCHEDULE_PAGE_MAX, SCHEDULE_PAGE_SCANNED_MAX};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,6 +12,7 @@ use crate::keeper::reading::search::{Search, optional_filter};
 use crate::keeper::requests::answers::merged;
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::{SCHEDULE_PAGE_MAX, SCHEDULE_PAGE_SCANNED_MAX};
 use crate::rows::Entry;
 
 #[derive(Debug, Default, Deserialize)]

@@ -4,12 +4,12 @@
 //! [`Keeper::record_next`] adds one message at a time, and deletes older messages that exceed the subject's limit.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use glocal_core::name::RawFilter;
 
 use crate::config::literal;
 use crate::keeper::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
 use crate::key::{Key, Kind};
+use crate::limits::UNSUMMARIZED_MESSAGES_MAX;
 use crate::rows::{Entry, SubjectRow};
 
 /// Number of sequences in the row of a subject. Older messages are found in the index.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, DIRECT_GET_BYTES_MAX, DIRECT_GET_MESSAGES_MAX};
+use glocal_core::limits::DIRECT_GET_BYTES_MAX;
 use glocal_core::name::RawFilter;
 
 use super::get::{BatchPosition, GetRequest, time_ns};
@@ -17,7 +17,11 @@ use super::walk::Walk;
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::{Address, Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX};
 use crate::rows::Stored;
+
+/// Maximum number of messages in the answer to one direct get, and of the filters in its `multi_last`.
+const DIRECT_GET_MESSAGES_MAX: usize = 1024;
 
 /// Number of messages that one step reads.
 const STEP_MESSAGES: usize = 64;

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{HELD_GETS_BYTES_MAX, RELIABLE_WAIT_MS_MAX};
+use glocal_core::limits::RELIABLE_WAIT_MS_MAX;
 use glocal_core::time::Time;
 
 use crate::keeper::bounds::budget::{Amount, Work};
 use crate::keeper::state::audit::Findings;
 use crate::keeper::{Answer, Keeper, Operation};
+use crate::limits::HELD_GETS_BYTES_MAX;
 
 #[derive(Debug)]
 struct HeldGet {

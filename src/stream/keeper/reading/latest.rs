@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use glocal_core::limits::{CONFIG_FILTERS_MAX, ROWS_AHEAD_MAX};
 use glocal_core::name::RawFilter;
 
 use super::spans::Spans;
@@ -16,6 +15,7 @@ use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::publishing::subjects::{subject_key, subject_row};
 use crate::keeper::state::catalog::Hash;
 use crate::keeper::{Cache, Catalog, ConsumerId, Keeper, Progress, StepError, StreamId, done};
+use crate::limits::{CONFIG_FILTERS_MAX, ROWS_AHEAD_MAX};
 use crate::rows::Entry;
 
 /// Estimated memory of one subject during a scan, in bytes.

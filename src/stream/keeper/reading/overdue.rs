@@ -3,13 +3,15 @@
 //! A stream deletes one message in each step. After a long stop of the home, or with a lowered `max_age`, that takes a while. A reader
 //! must not get such a message meanwhile, so its own steps delete it first.
 
-use glocal_core::limits::EXPIRY_WAIT_MS_MAX;
 use glocal_core::time::Time;
 
 use crate::config::Retention;
 use crate::keeper::bounds::expiry::NEVER_NS;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
+
+/// Longest time that a request for information waits until its stream has deleted expired messages, in milliseconds.
+const EXPIRY_WAIT_MS_MAX: u64 = 1000;
 
 /// Progress of an operation that waits for the deletion of expired messages.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,13 +7,13 @@
 //! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives its span.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX;
 use siphasher::sip128::SipHasher13;
 
 use crate::config::Retention;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Cache, Keeper, StepError, StreamId};
 use crate::key::{Key, Kind};
+use crate::limits::UNSUMMARIZED_MESSAGES_MAX;
 use crate::rows::{Entry, Summarized};
 use crate::summary::{self, SPAN, SpanSubjects, Summary};
 

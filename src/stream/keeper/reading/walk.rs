@@ -6,12 +6,12 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use glocal_core::limits::COMMIT_QUANTUM_BYTES;
 use glocal_core::name::RawFilter;
 
 use super::spans::Spans;
 use crate::keeper::state::catalog::matches;
 use crate::keeper::{Cache, Progress, StepError};
+use crate::limits::COMMIT_QUANTUM_BYTES;
 use crate::rows::Entry;
 use crate::summary::{SPAN, Summary};
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use glocal_core::home::EVENT_PREFIX;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{DEAD_LETTER_RESERVE_BYTES, DEAD_REASON_CHARS_MAX, WAITING_ADVISORIES_MAX};
 use serde_json::{Value, json};
 
 use super::answers::merged;
@@ -17,7 +16,11 @@ use crate::keeper::gate::Admission;
 use crate::keeper::publishing::room::Allowance;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::{Answer, ConsumerId, Keeper, Progress, StepError, StreamId, Target};
+use crate::limits::{DEAD_LETTER_RESERVE_BYTES, WAITING_ADVISORIES_MAX};
 use crate::rows::{Entry, Open};
+
+/// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the quota.
+const DEAD_REASON_CHARS_MAX: usize = 256;
 
 /// Advisories that wait for their streams.
 #[derive(Debug, Default)]

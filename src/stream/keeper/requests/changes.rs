@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use glocal_core::home::CHANGES_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
-use glocal_core::limits::{CHANGE_SET_FILTERS_MAX, CHANGE_SET_MAX, CHANGE_SET_REFUSALS_MAX, MOVING_STREAMS_MAX};
 use serde_json::{Value, json};
 
 use super::answers::{error_json, merged};
@@ -20,6 +19,7 @@ use super::draft::Draft;
 use crate::config::literal;
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Keeper, Operation, Progress, StepError, done};
+use crate::limits::{CHANGE_SET_FILTERS_MAX, CHANGE_SET_MAX, CHANGE_SET_REFUSALS_MAX, MOVING_STREAMS_MAX};
 
 mod checks;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use glocal_core::access::bundle::Extent;
 use glocal_core::home::explain_miss;
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
-use glocal_core::limits::{ACK_PENDING_MAX, CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
+use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -28,6 +28,7 @@ use crate::keeper::reading::search::Search;
 use crate::keeper::state::catalog::{Stream, config_bytes};
 use crate::keeper::{ConsumerId, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::{CONSUMER_FILTERS_MAX, FIRST_SEQUENCE_MAX};
 use crate::rows::{ConsumerRow, Entry, Pending};
 
 #[derive(Debug, Default, Deserialize)]

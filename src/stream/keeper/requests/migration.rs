@@ -22,7 +22,6 @@ mod places;
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{FIRST_SEQUENCE_MAX, MIGRATION_ORIGIN_BYTES_MAX};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::RawFilter;
 use serde::Deserialize;
@@ -41,7 +40,11 @@ use crate::keeper::publishing::mapping::mapping_agent;
 use crate::keeper::reading::search::check_filters;
 use crate::keeper::state::catalog::config_bytes;
 use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::limits::FIRST_SEQUENCE_MAX;
 use crate::rows::{Import, Migration, StreamRow};
+
+/// Longest text that identifies the stream on the other server, in bytes: it is a time.
+const MIGRATION_ORIGIN_BYTES_MAX: usize = 128;
 
 /// Body of all requests but `STORE` and `HOLD`.
 #[derive(Debug, Default, Deserialize)]

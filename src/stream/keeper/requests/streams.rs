@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use glocal_core::home::subject_overlaps;
 use glocal_core::jetstream::{AT_SITES_KEY, ApiError, ErrorKind};
-use glocal_core::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, FILTERS_PER_STREAM, SUBJECT_LIST_BYTES_MAX};
 use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
 
@@ -24,7 +23,11 @@ use crate::keeper::retained::check_configurable;
 use crate::keeper::state::catalog::{Stream, config_bytes};
 use crate::keeper::{Keeper, Operation, Owner, Progress, RemovalKind, Rights, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, SUBJECT_LIST_BYTES_MAX};
 use crate::rows::{Entry, StateRow, StreamRow};
+
+/// Number of filters that the streams of a tenant may have together, for each stream of its quota: a publish may visit all.
+const FILTERS_PER_STREAM: usize = 8;
 
 /// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
 const COUNTED_MESSAGES: u64 = 16_384;

@@ -1,6 +1,5 @@
 //! Connects the store of MQTT sessions to the ledger: it asks for memory, and derives the accounts from the sessions.
 
-use glocal_core::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 use glocal_core::outcome::Room;
 
 use super::clients::PACKET_ID_BYTES;
@@ -11,6 +10,7 @@ use super::unused::UnusedFilter;
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::{Keeper, Progress};
+use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
 /// Returns the name in the key of a session: `<region>/<agent>`, or the uid of a certificate without these.
 pub(super) fn name_in_key(key: &str) -> &str {

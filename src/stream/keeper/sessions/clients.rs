@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_SESSION_BYTES};
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Open, Opened, StoreState, Subscription, Will};
 use glocal_core::time::Time;
 
@@ -13,6 +12,10 @@ use super::accounts::name_in_key;
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress, StepError, done};
+use crate::limits::MQTT_STEP_ITEMS_MAX;
+
+/// Estimated memory of a stored session without its names, in bytes.
+const MQTT_STORED_SESSION_BYTES: u64 = 640;
 
 /// Estimated memory of one packet id in a set, in bytes.
 pub(super) const PACKET_ID_BYTES: u64 = 40;

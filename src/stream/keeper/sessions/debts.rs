@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{MQTT_OWED_WILL_BYTES, MQTT_OWED_WILLS_DIVISOR};
 use glocal_core::mqtt::message::Message;
 use glocal_core::time::Time;
 
@@ -16,6 +15,11 @@ use super::entry::Audience;
 use super::fan_out::FanOut;
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
+
+/// Part of a tenant's memory at a store for wills that wait for room, as a divisor. The sessions need the rest.
+const MQTT_OWED_WILLS_DIVISOR: u64 = 4;
+/// Estimated memory of such a will without its message and its key, in bytes.
+const MQTT_OWED_WILL_BYTES: u64 = 320;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Duty {

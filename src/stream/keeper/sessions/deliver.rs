@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{
-    MQTT_SKIPPED_IDS_MIN, MQTT_STEP_ITEMS_MAX, MQTT_STORE_RETRY_MS, MQTT_WINDOW_BYTES_MAX, MQTT_WINDOW_MESSAGES_MAX,
-};
+use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
 use glocal_core::mqtt::{EXPIRY_HEADER, RETAIN_HEADER, class_of, expiry};
@@ -17,6 +15,15 @@ use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Keeper, MissingRows, Progress};
+use crate::limits::MQTT_STEP_ITEMS_MAX;
+
+/// Maximum number of entries of a queue that a connection holds in memory.
+const MQTT_WINDOW_MESSAGES_MAX: usize = 1024;
+/// Size of these entries from which it gets no further one, in bytes.
+const MQTT_WINDOW_BYTES_MAX: u64 = 256 * 1024;
+/// Least number of packet ids that a queue skips before its first new delivery of QoS 2 after a start. It skips less than twice as many,
+/// so half of all ids lie between the new ones and the ones that it has skipped.
+const MQTT_SKIPPED_IDS_MIN: u64 = 8192;
 
 /// Message for one client.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@
 //! last receiver has it. So after a kill, every receiver still gets it once.
 
 use bytes::Bytes;
-use glocal_core::limits::{MQTT_FAN_OUT_COST_MAX, MQTT_OVERLAP_MS};
+use glocal_core::limits::MQTT_OVERLAP_MS;
 use glocal_core::mqtt::message::Message;
 use glocal_core::time::Time;
 
@@ -12,6 +12,7 @@ use super::deliver::Offer;
 use super::entry::{Audience, Want};
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
+use crate::limits::MQTT_FAN_OUT_COST_MAX;
 
 /// Time by which the age of a peer's entry may be too low, in milliseconds. It lacks the time on the link.
 const JITTER_MS: u64 = 500;

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use glocal_core::limits::{MQTT_LINGER_SECONDS, MQTT_STORED_FILTER_BYTES, MQTT_WILDCARD_LINGER_SECONDS};
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::RawFilter;
 use siphasher::sip::SipHasher13;
@@ -13,6 +12,12 @@ use super::Number;
 use super::entry::{Want, WantChange};
 use super::unused::{Unused, UnusedFilter};
 use crate::keeper::bounds::ledger::AccountId;
+use crate::limits::MQTT_STORED_FILTER_BYTES;
+
+/// Time for which a site follows the retained messages of a filter without subscribers, in seconds: a week.
+const MQTT_LINGER_SECONDS: u64 = 7 * 86_400;
+/// The same for a filter with a leading wildcard, which costs the link far more.
+const MQTT_WILDCARD_LINGER_SECONDS: u64 = 600;
 
 /// Estimated memory of one demand of a peer without its filter, in bytes.
 pub(super) const WANT_BYTES: u64 = 64;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORE_RETRY_MS};
+use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -12,6 +12,7 @@ use super::unused::UnusedFilter;
 use super::{Number, Sessions};
 use crate::clock::earliest;
 use crate::keeper::{Keeper, MissingRows, Progress};
+use crate::limits::MQTT_STEP_ITEMS_MAX;
 
 /// Kinds of work. They take turns, so that none starves.
 #[derive(Clone, Copy, Debug, Default)]

@@ -22,7 +22,6 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::limits::{COPY_BATCH_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 use glocal_core::name::{RawFilter, SiteName};
 
 use super::entry::{ForPeer, Item};
@@ -31,6 +30,7 @@ use super::queues::Slot;
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::AccountId;
+use crate::limits::{COPY_BATCH_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 
 mod confined;
 mod last_values;

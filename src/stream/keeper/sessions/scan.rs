@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use glocal_core::limits::{MQTT_NOTED_SCANS_MAX, MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -22,6 +21,10 @@ use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
+use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
+
+/// Number of scans for retained messages whose positions the row of a queue has. Each commit of the queue writes them.
+const MQTT_NOTED_SCANS_MAX: usize = 16;
 
 /// Payer of a scan, and its position among that payer's scans.
 type Place = (AccountId, u64);

@@ -10,7 +10,6 @@
 //!
 //! Subscribers get a stale message, because its publisher has an acknowledgement, and then the value again. A stale will is dropped.
 
-use glocal_core::limits::{MQTT_PROMPT_MS_MAX, MQTT_STALE_REPEAT_MS};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::{Message, Writer};
 
@@ -20,7 +19,11 @@ use super::fan_out::FanOut;
 use super::table::{Value, Write, writer_of};
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
+use crate::limits::MQTT_STALE_REPEAT_MS;
 use crate::rows::Stored;
+
+/// Age up to which a retained message shows that its connection still lives, in milliseconds. An older one has waited in a cut.
+const MQTT_PROMPT_MS_MAX: u64 = 1_000;
 
 /// Number of the low bits that the table keeps of a connection's number. The high ones name its [`Way`].
 const CONNECTION_BITS: u32 = 16;

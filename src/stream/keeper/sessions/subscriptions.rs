@@ -1,7 +1,6 @@
 //! Applies MQTT's `SUBSCRIBE` and `UNSUBSCRIBE` to sessions in the store. It passes the changed filters on to the tenant's other
 //! stores and to the broker's routing table.
 
-use glocal_core::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, Subscription};
 use glocal_core::name::RawFilter;
 
@@ -10,6 +9,7 @@ use super::filters::{Holders, Own, Summary, filter_bytes};
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
+use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
 impl Sessions {
     /// Makes one step of a `SUBSCRIBE`.

@@ -6,10 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{MQTT_TRANSIT_JITTER_MS_MAX, MQTT_TRANSIT_LATE_MS_MAX};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::Provenance;
 use glocal_core::time::Time;
+
+/// Delay on a link up to which it counts as jitter or as drift of the clocks, in milliseconds.
+const MQTT_TRANSIT_JITTER_MS_MAX: u64 = 250;
+/// Time after which a longer delay that persists counts as the usual one, in milliseconds. The sender's clock may have paused.
+const MQTT_TRANSIT_LATE_MS_MAX: u64 = 10_000;
 
 /// Estimate for one sender.
 #[derive(Clone, Copy, Debug, Default)]

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::MQTT_STEP_ITEMS_MAX;
 use glocal_core::mqtt::class_of;
 use glocal_core::name::Class;
 
@@ -20,6 +19,7 @@ use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Resource, fair_level};
 use crate::keeper::writers::percent_of;
 use crate::keeper::{Keeper, MissingRows};
+use crate::limits::MQTT_STEP_ITEMS_MAX;
 
 /// A queue keeps the count of its authors even without free memory, if its entries are so many times as large. Another count would
 /// cost more than the memory.

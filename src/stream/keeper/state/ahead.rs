@@ -5,13 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::limits::ROWS_AHEAD_MAX;
-
 use super::cache::block_key;
 use crate::config::limit;
 use crate::keeper::publishing::subjects::subject_key;
 use crate::keeper::{Keeper, Operation, StepError, StreamId};
 use crate::key::{Key, Kind};
+use crate::limits::ROWS_AHEAD_MAX;
 use crate::rows::{Entry, SubjectRow};
 use crate::store::{KeyRange, Row, Rows};
 

@@ -20,11 +20,13 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display};
 
 use bytes::Bytes;
-use glocal_core::limits::AUDIT_SHOWN_CHARS_MAX;
 
 use crate::keeper::Keeper;
 use crate::key::{Key, Kind};
 use crate::store::{KeyRange, Row};
+
+/// Number of characters of a value that an audit of the keeper shows.
+const AUDIT_SHOWN_CHARS_MAX: usize = 400;
 
 /// Size of a tenant, in rows, up to which each commit is audited.
 const ALWAYS_AUDITED_ROWS: u64 = 128;

@@ -9,10 +9,10 @@ use std::panic::Location;
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{DEFERRED_COST_BYTES_MAX, ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
 
 use crate::keeper::{STEP_COST, StepError, StreamId};
 use crate::key::{Key, Kind};
+use crate::limits::{ROWS_AHEAD_MAX, SUBJECT_ROW_COST_BYTES};
 use crate::rows::{Entry, INDEX_BLOCK, decode_block_at, encode_block};
 use crate::store::{KeyRange, Row};
 use crate::summary::Summary;
@@ -20,6 +20,9 @@ use crate::summary::Summary;
 mod table;
 
 use table::{Table, Value};
+
+/// Cost of deferred confirmations from which they get a commit of their own, in bytes: about a hundred deletions, or 128 KiB of messages.
+const DEFERRED_COST_BYTES_MAX: u64 = 16 * 1024;
 
 /// Memory of a cached row or index entry besides its contents, in bytes.
 const OVERHEAD_BYTES: usize = 96;

@@ -6,14 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::CLOCK_AHEAD_NS_MAX;
-
 use crate::Now;
 use crate::clock::text_of;
 use crate::keeper::publishing::directives::Directives;
 use crate::keeper::publishing::schedule::repeating;
 use crate::keeper::{Keeper, Owner, Progress, StepError, StreamId};
 use crate::key::{Key, Kind};
+use crate::limits::CLOCK_AHEAD_NS_MAX;
 use crate::rows::Entry;
 
 /// Progress of the search for repeating schedules that were set before a jump back.

@@ -8,13 +8,13 @@
 //! back, buckets skip the revisions that they have given out.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::RESUMPTIONS_MAX;
 use serde_json::{Value, json};
 
 use super::catalog::Stream;
 use crate::clock::text_of;
 use crate::keeper::{Keeper, StreamId};
 use crate::key::Kind;
+use crate::limits::RESUMPTIONS_MAX;
 use crate::rows::Resumption;
 
 /// Revisions that a tenant's buckets had reached before the keeper forgot its state.

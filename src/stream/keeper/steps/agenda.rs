@@ -2,10 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::limits::{COMMIT_QUANTUM_BYTES, SETTLING_STEPS_MAX, SETTLING_STEPS_MIN};
 use glocal_core::time::{Time, Timers};
 
 use crate::keeper::{ConsumerId, Owner, SourceId, StreamId};
+use crate::limits::COMMIT_QUANTUM_BYTES;
+
+/// Number of steps for which deletions by a stream's own rules precede the tenant's operations. The rest runs beside them.
+const SETTLING_STEPS_MAX: u64 = 1024;
+/// Number of such steps for each publish to a stream that is behind, so that it catches up.
+const SETTLING_STEPS_MIN: u64 = 8;
 
 /// Times at which streams and consumers have work. A time may be too early, but never too late.
 #[derive(Debug, Default)]

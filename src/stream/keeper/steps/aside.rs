@@ -11,15 +11,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{
-    COMMIT_QUANTUM_BYTES, HELD_PUBLISHES_BYTES_MAX, LONG_REQUESTS_MAX, LONG_REQUESTS_RUNNING_MAX,
-};
 use glocal_core::time::Time;
 
 use super::job::Job;
 use crate::keeper::reading::count::Count;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::{Keeper, MissingRows, Operation, Owner, Progress, StepError, StreamId};
+use crate::limits::{COMMIT_QUANTUM_BYTES, LONG_REQUESTS_MAX, LONG_REQUESTS_RUNNING_MAX};
+
+/// Maximum size of a tenant's publishes that are held behind a long one, in bytes. Above it, the tenant's queue waits.
+const HELD_PUBLISHES_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Position in the queue for a request that has had its step: behind the others that run, and before those that wait.
 const LAST_TURN: usize = LONG_REQUESTS_RUNNING_MAX - 1;

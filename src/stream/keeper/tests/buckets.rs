@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::limits::SUBJECT_ROW_COST_BYTES;
 use proptest::prelude::*;
 
 use super::aside::begin;
 use super::*;
+use crate::limits::SUBJECT_ROW_COST_BYTES;
 
 fn watcher(filters: &[&str]) -> Value {
     json!({ "config": {

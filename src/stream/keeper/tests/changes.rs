@@ -1,9 +1,8 @@
 //! Sets of changes, and the move of subjects at sites.
 
-use glocal_core::limits::{CHANGE_SET_MAX, MOVING_STREAMS_MAX};
-
 use super::stores::{Agent, HOME, MILL, PLANT, Stores, origin};
 use super::*;
+use crate::limits::{CHANGE_SET_MAX, MOVING_STREAMS_MAX};
 use crate::protocol::Definition;
 
 type Line = (String, Value);

@@ -234,7 +234,7 @@ fn a_publish_skips_the_maintenance_of_its_stream_only_if_that_has_no_effect() {
 
     // The first summary is due at a number of messages, and each further one at the end of its span.
     let mut home = stream(json!({}));
-    for count in [glocal_core::limits::UNSUMMARIZED_MESSAGES_MAX + 1, SPAN - 2] {
+    for count in [crate::limits::UNSUMMARIZED_MESSAGES_MAX + 1, SPAN - 2] {
         fill(&mut home, (0..count).map(|_| "s.a".to_owned()));
         assert!(is_maintained(&mut home), "{count}");
     }

@@ -1,10 +1,10 @@
 //! Windows of sessions, and pulls that end with their worker or broker.
 
-use glocal_core::limits::WINDOW_IDLE_MS;
 use glocal_core::mesh::routes::BrokerIndex;
 
 use super::queues::{info, queue};
 use super::*;
+use crate::limits::WINDOW_IDLE_MS;
 
 const PULL: &str = "$JS.API.CONSUMER.MSG.NEXT.Q.w";
 const WINDOW: &str = "NATS/1.0\r\nGlocal-Window: 2500\r\n\r\n";

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::queues::{info, queue};
 use super::*;
+use crate::limits::*;
 
 /// Rights of an agent that may neither read nor write `q.secret`.
 pub(super) struct Restricted {

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::limits::{COPY_FULL_MS, RESUMPTIONS_MAX};
 use proptest::prelude::*;
 
 use super::stores::{HOME, PLANT, Stores, origin};
 use super::*;
+use crate::limits::{COPY_FULL_MS, RESUMPTIONS_MAX};
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
 const KEYS: u8 = 8;

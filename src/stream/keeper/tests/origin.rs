@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use glocal_core::jetstream::ErrorKind;
-use glocal_core::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, RESUMPTIONS_MAX};
+use glocal_core::limits::{COPY_RUN_MS, COPY_WINDOW_BYTES_MAX};
 use glocal_core::name::SiteName;
 
 use super::copier::{Copier, Store};
 use super::*;
+use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, RESUMPTIONS_MAX};
 use crate::protocol::{Assembly, Mode, Reply, Restart, Start, Want};
 
 /// Returns a site with the stream `S` on `s.>`. It checks its rows after each step.

@@ -1,11 +1,10 @@
 //! Compression between stores, and large messages on a thin link.
 
-use glocal_core::limits::{COPY_IDLE_MS, COPY_PART_BYTES};
-
 use super::copier::Copier;
 use super::devices::{Devices, Packet};
 use super::stores::{HOME, PLANT, Stores, ThinLink, origin, site};
 use super::*;
+use crate::limits::{COPY_IDLE_MS, COPY_PART_BYTES};
 use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
 
 /// Settings of the home and of the plant, in turn. The last change must switch a running copy on again.

@@ -108,5 +108,5 @@ fn the_last_messages_go_to_the_higher_of_two_pulls_that_are_sent_together() {
     assert_eq!(pull(&mut home, "high", json!({ "batch": 1 })).len(), 2, "the rest is for the other one");
     assert_eq!(workers(&mut home, 2), ["low", ""]);
     assert!(pull(&mut home, "low", json!({ "priority": 1, "batch": 2 })).is_empty());
-    assert_eq!(home.pass(glocal_core::limits::PULL_PRIORITY_WAIT_MS).len(), 1);
+    assert_eq!(home.pass(crate::limits::PULL_PRIORITY_WAIT_MS).len(), 1);
 }

@@ -1,13 +1,11 @@
 //! Push consumers and their listeners.
 
 use glocal_core::home::{CREDIT_SUBJECT, LEAVE_SUBJECT, LISTEN_SUBJECT};
-use glocal_core::limits::{
-    LISTEN_REPEAT_MS, LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_LISTENERS_MAX,
-    UNANSWERED_BYTES_MIN,
-};
+use glocal_core::limits::{LISTEN_REPEAT_MS, TENANT_LISTENERS_MAX};
 
 use super::hostile::Restricted;
 use super::*;
+use crate::limits::{LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, UNANSWERED_BYTES_MIN};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const ORIGIN: BrokerIndex = BrokerIndex(5);

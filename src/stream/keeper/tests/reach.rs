@@ -173,7 +173,7 @@ fn a_filter_may_be_wider_than_its_stream() {
 fn the_list_of_schedules_has_each_one_once_and_no_expiring_message() {
     let mut home = Home::new();
     home.create("S", json!({ "subjects": ["s.>"], "allow_msg_schedules": true, "allow_msg_ttl": true }));
-    let count = glocal_core::limits::SCHEDULE_PAGE_MAX;
+    let count = crate::limits::SCHEDULE_PAGE_MAX;
     for number in 0..count {
         home.publish_with(&format!("s.later.{number}"), "Nats-Schedule: @every 1h\r\nNats-Schedule-Target: s.now", "");
         home.publish_with("s.expiring", if number % 8 == 0 { "Nats-TTL: 1h" } else { "" }, "");

@@ -1,10 +1,9 @@
 //! Stored MQTT sessions and retained values after the restore of a home or site.
 
-use glocal_core::limits::MQTT_PEER_IDLE_MS_MAX;
-
 use super::devices::Devices;
 use super::stores::{HOME, MILL, PLANT};
 use super::*;
+use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 
 /// All rows of a store.
 type Backup = BTreeMap<Key, Bytes>;

@@ -1,8 +1,7 @@
 //! Rows that go back in time.
 
-use glocal_core::limits::RESUMPTIONS_MAX;
-
 use super::*;
+use crate::limits::RESUMPTIONS_MAX;
 
 fn resumed(home: &mut Home, stream: &str) -> Vec<u64> {
     let info = home.ask(&format!("STREAM.INFO.{stream}"), &json!({ "glocal_resumed": true }));

@@ -10,12 +10,12 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::limits::MQTT_PEER_IDLE_MS_MAX;
 use proptest::prelude::*;
 
 use super::devices::{Devices, Packet};
 use super::stores::HOME;
 use super::*;
+use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 
 const STORES: usize = 3;
 /// Kinds of devices. Each store has one of each.

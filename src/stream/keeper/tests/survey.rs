@@ -1,9 +1,10 @@
 //! Surveys: when a queue counts as stuck, and why.
 
-use glocal_core::limits::{PROBLEM_RECENT_MS, QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
+use glocal_core::limits::PROBLEM_RECENT_MS;
 
 use super::queues::queue;
 use super::*;
+use crate::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 
 const SECOND_NS: u64 = 1_000_000_000;
 

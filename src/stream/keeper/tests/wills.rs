@@ -1,7 +1,7 @@
 //! Wills that must wait for their store, and the order of one client's retained messages across its connections.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{MQTT_STALE_REPEAT_MS, MQTT_STORE_RETRY_MS};
+use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::message::{Message, Provenance, Writer};
 use glocal_core::mqtt::stored::{Publish, Request, Takers};
 use glocal_core::mqtt::{RETAIN_REQUEST, Retained};
@@ -9,6 +9,7 @@ use glocal_core::mqtt::{RETAIN_REQUEST, Retained};
 use super::devices::Devices;
 use super::stores::{HOME, MILL, PLANT, ThinLink};
 use super::*;
+use crate::limits::MQTT_STALE_REPEAT_MS;
 
 const TOPIC: &str = "status.press";
 

@@ -1,8 +1,9 @@
 //! Lanes that need more than one turn.
 
-use glocal_core::limits::{LANE_BEHIND_BYTES_MAX, SENDER_HANDLE_BYTES, SLICE_BYTES_MAX, UNCHARGED_LISTS_MAX};
+use glocal_core::limits::{SLICE_BYTES_MAX, UNCHARGED_LISTS_MAX};
 
 use super::*;
+use crate::limits::{LANE_BEHIND_BYTES_MAX, SENDER_HANDLE_BYTES};
 use crate::session::machine::Machine;
 
 const MESSAGES: u64 = 3_000;

@@ -1,9 +1,9 @@
 //! Hostile peers (attacks 12, 28, 30; RB-19).
 
-use glocal_core::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_LANES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES};
 use glocal_wire::control::{Control, InterestPull, InterestSum};
 
 use super::*;
+use crate::limits::{BRIDGE_HELD_BYTES_MAX, BRIDGE_LANES_MAX, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES};
 
 /// Returns a control frame that is sent inside `Routed`.
 fn pull() -> Control {

@@ -1,9 +1,8 @@
 //! Prepared copies of relayed messages after changes.
 
-use glocal_core::limits::FANOUT_SESSIONS_MIN;
-
 use super::*;
 use crate::deliver::batch::testing::sent_prepared;
+use crate::limits::FANOUT_SESSIONS_MIN;
 
 /// Returns an unacknowledged message of region-b to this broker.
 fn plain(class: Class, seq: u64, name: &str, payload: &[u8]) -> BytesMut {

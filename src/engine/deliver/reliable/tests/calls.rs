@@ -3,11 +3,11 @@
 use glocal_core::access::bundle::Section;
 use glocal_core::access::naming::NamingMode;
 use glocal_core::delivery::replies::Address;
-use glocal_core::limits::{CALL_MS, SESSION_CALLS_MAX};
 use glocal_core::quota::memory::MemoryBounds;
 
 use super::*;
 use crate::fixtures::grant;
+use crate::limits::{CALL_MS, SESSION_CALLS_MAX};
 use crate::session::home_port::Response;
 
 /// A responder of tenantA in region-b, and a caller of the tenant `private` in region-a.

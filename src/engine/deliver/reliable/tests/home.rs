@@ -5,15 +5,16 @@ use glocal_core::access::bundle::{AgentRule, Section, StreamTerms};
 use glocal_core::access::naming::NamingMode;
 use glocal_core::delivery::replies::Address;
 use glocal_core::deny::Deny;
-use glocal_core::limits::{
-    HOME_COPIES_MAX, HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX,
-    HOME_TAKEN_BYTES_MAX, PUBLISHER_IDLE_MS, REQUESTS_KEPT_MS, SLOW_CONSUMER_MS_MAX,
-};
+use glocal_core::limits::{HOME_COPIES_MAX, PUBLISHER_IDLE_MS, SLOW_CONSUMER_MS_MAX};
 use glocal_core::name::RawName;
 use glocal_core::quota::rate::RateLimits;
 
 use super::*;
 use crate::fixtures::{filter, grant, label, node};
+use crate::limits::{
+    HOME_HELD_BYTES_MAX, HOME_OUTBOX_BYTES_MAX, HOME_OUTBOX_MS_MAX, HOME_QUEUE_BYTES_MAX, HOME_TAKEN_BYTES_MAX,
+    REQUESTS_KEPT_MS,
+};
 use crate::session::advisory::Advisor;
 use crate::session::home_port::{Port, Report, Response};
 use crate::session::nats::{Listening, NatsSession, info};

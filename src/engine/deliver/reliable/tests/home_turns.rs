@@ -1,11 +1,10 @@
 //! Work that the task of a home does at once for one tenant.
 
-use glocal_core::limits::{
-    HOME_OUTBOX_MS_MAX, HOME_OVERFULL_BYTES, HOME_SEND_WORK_MAX, OWN_SEARCH_NODES_MAX, WORK_TABLE_NODE,
-};
+use glocal_core::limits::{OWN_SEARCH_NODES_MAX, WORK_TABLE_NODE};
 
 use super::home::LARGE;
 use super::*;
+use crate::limits::{HOME_OUTBOX_MS_MAX, HOME_OVERFULL_BYTES, HOME_SEND_WORK_MAX};
 use crate::session::advisory::Advisor;
 use crate::session::home_port::{Port, Response};
 

@@ -6,7 +6,6 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::access::identity::Role;
-use glocal_core::limits::{INQUIRIES_WAITING_MAX, TRACE_WAITED_MS};
 
 use super::*;
 use crate::fixtures::{filter, label, node};
@@ -14,6 +13,7 @@ use crate::inquiry::reach::Edges;
 use crate::inquiry::trace::{Probe, Step, Tracer};
 use crate::inquiry::usage::Query;
 use crate::inquiry::{Asker, Question};
+use crate::limits::{INQUIRIES_WAITING_MAX, TRACE_WAITED_MS};
 use crate::session::home_port::{Port, Response};
 use crate::shared::inquiries::Inquiry;
 use crate::testing::{NODES, denied, head, principal};

@@ -1,15 +1,14 @@
 //! The largest messages and subscriptions that a tenant may make fit into frames.
 
 use glocal_core::access::identity::Role;
-use glocal_core::limits::{
-    DELIVERY_SUBS_MAX, HEADERS_BYTES_MAX, NAME_TOKENS_MAX, QUEUE_GROUP_BYTES_MAX, RAW_BYTES_MAX, TARGET_GROUPS_MAX,
-};
+use glocal_core::limits::{HEADERS_BYTES_MAX, NAME_TOKENS_MAX, QUEUE_GROUP_BYTES_MAX, RAW_BYTES_MAX};
 use glocal_core::queue::session::Dialect;
 use glocal_wire::data::{DataHead, DataKind};
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
+use crate::limits::{DELIVERY_SUBS_MAX, TARGET_GROUPS_MAX};
 use crate::session::client::{self, Identity};
 use crate::testing::{parse, principal, take};
 

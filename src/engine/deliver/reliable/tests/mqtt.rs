@@ -1,13 +1,12 @@
 //! MQTT sessions with a home in region-b, with a site in region-a, and with the same client id at other brokers.
 
 use bytes::Bytes;
-use glocal_core::limits::{
-    LINK_COST_MICROS, MISSED_MS_MAX, MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS,
-};
+use glocal_core::limits::{LINK_COST_MICROS, MISSED_MS_MAX};
 use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
 
 use super::*;
+use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS};
 use crate::session::home_port::{Port, Response};
 use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;

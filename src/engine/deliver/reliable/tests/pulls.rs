@@ -1,11 +1,12 @@
 //! Work of a session's broker for the session's pulls. The home is region-b.
 
 use glocal_core::deny::Deny;
-use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, PULL_REPEAT_MS, SESSION_LANE_BYTES_MAX};
+use glocal_core::limits::{CREDIT_BYTES_MAX, PULL_OVERDUE_MS, SESSION_LANE_BYTES_MAX};
 use glocal_wire::control::{FEATURE_TRANSIT, Hello, PONG_IN_TRANSIT, Ping};
 
 use super::home::{LARGE, PULL};
 use super::*;
+use crate::limits::PULL_REPEAT_MS;
 use crate::session::home_port::{Report, Response};
 use crate::session::machine::CloseReason;
 

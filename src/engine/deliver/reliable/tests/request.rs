@@ -1,10 +1,10 @@
 //! Requests in unacknowledged classes: another member is chosen, or the requester is informed.
 
 use glocal_core::delivery::loss_report::CLASSES;
-use glocal_core::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
 use glocal_wire::control::Unserved;
 
 use super::*;
+use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
 
 impl Line {
     fn request(&mut self, client: &mut Client, class: Class, number: u64) {

@@ -1,14 +1,17 @@
 //! State of one publish of QoS 1 or 2 that has no answer yet: who has its message, and for whom it waits.
 
-use glocal_core::limits::{MQTT_LOGGED_TOPIC_BYTES_MAX, MQTT_PATIENCE_MS_MAX};
 use glocal_core::time::Time;
 use glocal_wire::control::clip;
 use glocal_wire::mqtt::Qos;
 
 use super::super::end::Refusal;
 use super::Sent;
+use crate::limits::MQTT_PATIENCE_MS_MAX;
 use crate::message::queued::Copies;
 use crate::shared::repeats::Done;
+
+/// Length of the topic that the log names after a refused publish of MQTT 3.1.1, in bytes. Each unanswered publish keeps that much.
+const MQTT_LOGGED_TOPIC_BYTES_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Pending {

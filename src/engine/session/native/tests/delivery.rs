@@ -297,7 +297,7 @@ fn a_burst_to_many_subscriptions_does_not_pile_up_before_the_lanes() {
         let used = a.session.on_bytes(&burst, NOW, &mut a.effects).unwrap();
         let _ = burst.split_to(used);
         let held = a.effects.batch.held();
-        assert!(held <= glocal_core::limits::BATCH_BYTES_MAX, "{held} bytes wait for the flush");
+        assert!(held <= crate::limits::BATCH_BYTES_MAX, "{held} bytes wait for the flush");
         a.effects.flush(&node.shared, NOW);
     }
     assert_eq!(messages(&b.read()).len(), 200);

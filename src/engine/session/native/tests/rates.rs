@@ -1,9 +1,10 @@
 //! Rate limits of a session and its tenant.
 
-use glocal_core::limits::{RATE_TEXTS_PER_SECOND, RELIABLE_WAIT_MS_MAX};
+use glocal_core::limits::RELIABLE_WAIT_MS_MAX;
 use glocal_core::quota::rate::RateLimits;
 
 use super::*;
+use crate::limits::RATE_TEXTS_PER_SECOND;
 
 fn counts(node: &Node, tenant: &str, class: Class) -> (u64, u64, u64) {
     let tenant = node.tenant(tenant);

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::limits::{DELIVERY_SUBS_MAX, TURN_WORK, UNCHARGED_LISTS_MAX, WORK_SESSION_COPY};
+use glocal_core::limits::{TURN_WORK, UNCHARGED_LISTS_MAX};
 use glocal_core::quota::work::Work;
 
 use super::*;
+use crate::limits::{DELIVERY_SUBS_MAX, WORK_SESSION_COPY};
 
 /// Processes bytes turn by turn and returns the number of turns. `between` may change the mesh after each turn.
 fn turns(node: &mut Node, client: &mut Client, mut bytes: &[u8], mut between: impl FnMut(&mut Node, usize)) -> usize {

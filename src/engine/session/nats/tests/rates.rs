@@ -1,9 +1,10 @@
 //! Rate limits of NATS sessions, and their error messages.
 
-use glocal_core::limits::{RATE_TEXTS_PER_SECOND, SESSION_COMMANDS_BURST, SESSION_COMMANDS_PER_S};
+use glocal_core::limits::{SESSION_COMMANDS_BURST, SESSION_COMMANDS_PER_S};
 use glocal_core::quota::rate::RateLimits;
 
 use super::*;
+use crate::limits::RATE_TEXTS_PER_SECOND;
 
 #[test]
 fn messages_above_the_rate_cause_a_few_violations_a_second() {

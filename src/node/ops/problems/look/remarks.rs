@@ -1,6 +1,6 @@
 //! Collects the problems for which a part of the broker has words of its own. `glocal status --json` also has each as a field.
 
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROXY_PROBLEMS_MAX};
+use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::shell_word;
@@ -16,6 +16,9 @@ use crate::os::proxies;
 use crate::streams::HomeRefusal;
 use crate::streams::recent::Count;
 use crate::streams::shortages::Shortage;
+
+/// Maximum number of a proxy's problems in a broker's status, and of characters in each.
+const PROXY_PROBLEMS_MAX: (usize, usize) = (8, 400);
 
 pub(super) fn all(
     view: &View<'_>,

@@ -1,12 +1,13 @@
 //! Finds the streams about which the home and a site disagree, for `glocal status`.
 
-use glocal_core::limits::{COPY_RUN_MS, EXPECTED_STREAMS_MAX, METERED_REFUSAL_MS_MAX, METERED_REST_MS};
+use glocal_core::limits::{COPY_RUN_MS, METERED_REFUSAL_MS_MAX, METERED_REST_MS};
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use super::DefinitionState;
 use crate::keeper::copies::host::{Copies, CopiesView};
 use crate::keeper::{Operation, StreamId};
+use crate::limits::EXPECTED_STREAMS_MAX;
 use crate::protocol::Request;
 
 /// Difference between the streams of the home and those of a site.

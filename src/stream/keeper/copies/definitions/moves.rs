@@ -8,7 +8,6 @@
 //! All of them leave together, so that they are neighbours in the site's queue. Later releases ignore a definition that yields.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{CONFIG_FILTERS_MAX, MOVING_STREAMS_MAX};
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::site::is_of_bucket;
 
@@ -17,6 +16,7 @@ use crate::keeper::copies::host::Copies;
 use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
 use crate::keeper::{Answer, Operation, Progress, StepError, StreamId, Target, done};
 use crate::key::Kind;
+use crate::limits::{CONFIG_FILTERS_MAX, MOVING_STREAMS_MAX};
 use crate::protocol::Definition;
 use crate::rows::Defined;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use glocal_core::backoff::Backoff;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, METERED_REFUSAL_MS_MAX};
+use glocal_core::limits::METERED_REFUSAL_MS_MAX;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::requests::answers::merged;
 use crate::keeper::{Answer, Owner, Progress, Rights, StreamId, Target};
 use crate::key::Kind;
+use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN};
 use crate::protocol::{Definition, Verdict, refusal};
 use crate::rows::Defined;
 

@@ -11,7 +11,6 @@
 use std::ops::RangeInclusive;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COPY_BATCH_ITEMS_MAX, COPY_DELETION_PAUSE_US, COPY_DELETION_RANGES_MAX, RESUMPTIONS_MAX};
 use glocal_core::time::Time;
 
 use super::run::Reporting;
@@ -19,8 +18,14 @@ use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::copies::host::Copies;
 use crate::keeper::{Cache, ConsumerId, Progress, StepError};
 use crate::key::Kind;
+use crate::limits::{COPY_BATCH_ITEMS_MAX, RESUMPTIONS_MAX};
 use crate::protocol::{Erased, Mode, Position, Report};
 use crate::rows::{Deletions, Entry};
+
+/// Number of ranges in which an origin notes the deletions that the mirror of a bucket lacks. Further ones widen a range.
+const COPY_DELETION_RANGES_MAX: usize = 32;
+/// Pause between two reports of deletions to one mirror, in microseconds for each message that the first one has passed.
+const COPY_DELETION_PAUSE_US: u64 = 10;
 
 impl Deletions {
     /// Returns true if the deletions that a mirror at this position lacks are all among the stored ranges, and if none that it

@@ -10,11 +10,11 @@
 //! a copy also keeps the last ones in which it has served, so no number of starts during a partition makes the copy repeat a message.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::{ConsumerId, StreamId};
 use crate::key::Kind;
+use crate::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 use crate::protocol::{Life, Lives, Mode, Position, Request, Restart, Start};
 use crate::rows::{CopyRow, Resumption};
 

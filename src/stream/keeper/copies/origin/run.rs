@@ -10,10 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{
-    COPY_CONFIRMATION_MS, COPY_FAST_LINK_MS, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_RUN_MS,
-    COPY_WINDOW_BYTES_MAX, COPY_WINDOW_BYTES_MIN, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS,
-};
+use glocal_core::limits::{COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS};
 use glocal_core::time::Time;
 
 use super::history::Continuation;
@@ -22,7 +19,13 @@ use super::recount::Recount;
 use super::rights::Creator;
 use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Quota, Rights};
+use crate::limits::{COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MIN};
 use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
+
+/// Time for which a timely confirmation shows that a link is fast, in milliseconds. A mobile link can become thin at any moment.
+const COPY_FAST_LINK_MS: u64 = 5_000;
+/// Time for the confirmation of a batch above which the window shrinks, in milliseconds. It keeps the queues of a slow link short.
+const COPY_CONFIRMATION_MS: u64 = 1000;
 
 /// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
 const BATCH_OVERHEAD_BYTES: usize = 512;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
 use glocal_core::origin::ORIGIN_HEADER;
 use glocal_core::time::Time;
 use serde_json::json;
@@ -19,6 +18,7 @@ use crate::keeper::publishing::room::Shape;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::requests::answers::error_json;
 use crate::keeper::{Address, Answer, ConsumerId, Progress, Rights, StepError, done};
+use crate::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
 use crate::protocol::{CopyBatch, Life, MatchCount, Message, Mode, Position, Report, Request};
 use crate::rows::{Entry, Stored};
 

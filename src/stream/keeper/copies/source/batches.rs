@@ -7,10 +7,7 @@
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS, METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE,
-    METERED_REST_MS,
-};
+use glocal_core::limits::{METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE, METERED_REST_MS};
 use glocal_core::name::RawName;
 use glocal_core::origin::Stamp;
 use glocal_core::time::Time;
@@ -27,6 +24,7 @@ use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Owner, Progress, Sites, SourceId, StepError, done};
 use crate::key::Kind;
+use crate::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
 use crate::protocol::{CopyBatch, Message, Mode, Position, Restart, Want};
 use crate::rows::{Entry, SourceRow, Stored};
 

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{ORIGIN_LIVES_MAX, RESUMPTIONS_MAX};
 
 use crate::keeper::SourceId;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::key::Kind;
+use crate::limits::{ORIGIN_LIVES_MAX, RESUMPTIONS_MAX};
 use crate::protocol::{Life, Lives, Restart};
 
 impl Copies<'_> {

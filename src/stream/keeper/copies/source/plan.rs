@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use glocal_core::home::ACK_PREFIX;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::STREAM_SOURCES_MAX;
 use glocal_core::name::RawName;
 use glocal_core::site::{ALL_SITES, site_form};
 
@@ -17,6 +16,7 @@ use crate::keeper::gate::name_of;
 use crate::keeper::requests::draft::Draft;
 use crate::keeper::state::catalog::Catalog;
 use crate::keeper::{CopyState, Owner, Rights, Sites, SourceId, StreamId};
+use crate::limits::STREAM_SOURCES_MAX;
 use crate::protocol::{Mode, Start, Want, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 

@@ -8,7 +8,6 @@
 use std::collections::VecDeque;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::MIRROR_PURGES_MAX;
 use glocal_core::name::SiteName;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,6 +21,7 @@ use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::requests::answers::error_json;
 use crate::keeper::requests::strict::check_body;
 use crate::keeper::{Address, Answer, CopyState, Operation, Owner, SourceId, StreamId};
+use crate::limits::MIRROR_PURGES_MAX;
 use crate::protocol::{Mode, Request, Want, refusal};
 
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.

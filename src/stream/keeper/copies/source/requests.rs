@@ -6,10 +6,7 @@
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_HELD_BYTES_MAX, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, COPY_RUN_MS,
-    METERED_REFUSAL_MS_MAX, STREAM_RETRY_MS, TRANSIT_WAIT_MS_MAX,
-};
+use glocal_core::limits::{COPY_RUN_MS, METERED_REFUSAL_MS_MAX, TRANSIT_WAIT_MS_MAX};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -22,7 +19,11 @@ use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, StreamId, Target};
+use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, STREAM_RETRY_MS};
 use crate::protocol::{Assembly, Reply, Request, Start, Want};
+
+/// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them again.
+const COPY_HELD_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;

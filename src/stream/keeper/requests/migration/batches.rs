@@ -2,7 +2,7 @@
 //! message or deletion.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{FIRST_SEQUENCE_MAX, HEADERS_BYTES_MAX};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use serde_json::{Value, json};
 
 use crate::keeper::bounds::expiry::Ttl;
@@ -11,6 +11,7 @@ use crate::keeper::gate::name_of;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
 use crate::key::Kind;
+use crate::limits::FIRST_SEQUENCE_MAX;
 use crate::protocol::{Message, MigrationBatch};
 use crate::rows::{Entry, Stored};
 

@@ -3,13 +3,14 @@
 //! A lease does not move, because its worker cannot acknowledge at another store. Its message is due there.
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{ACK_PENDING_MAX, DEAD_MESSAGES_MAX, MIGRATION_UNFINISHED_MAX};
+use glocal_core::limits::{ACK_PENDING_MAX, MIGRATION_UNFINISHED_MAX};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Request, time_of};
 use crate::clock::text_of;
 use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId};
+use crate::limits::DEAD_MESSAGES_MAX;
 use crate::rows::{Open, Phase};
 
 /// Upper bound for the JSON of one open message, in bytes.

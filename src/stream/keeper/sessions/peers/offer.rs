@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::MQTT_PEER_HOLD_MS_MAX;
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::Class;
 use glocal_core::time::Time;
@@ -16,6 +15,9 @@ use super::super::table::Value;
 use super::super::{Number, Sessions};
 use super::last_values::LastValue;
 use crate::keeper::{Answer, Keeper};
+
+/// Longest time for which a long queue between stores delays the answer to a publisher, in milliseconds.
+const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
 
 /// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or until a deadline.
 #[derive(Debug, Default)]

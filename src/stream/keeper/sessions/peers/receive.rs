@@ -5,9 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{
-    COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WINDOW_BYTES_MAX, METERED_REST_MS, MQTT_PEER_IDLE_MS_MAX,
-};
+use glocal_core::limits::{COPY_WINDOW_BYTES_MAX, METERED_REST_MS};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -18,6 +16,7 @@ use super::super::{Number, Sessions};
 use super::PEER_KEY;
 use super::wire::{Entry, Part, PeerBatch, Request};
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
+use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
 use crate::protocol::Packed;
 
 /// Run in which this store reads the queue of a peer.

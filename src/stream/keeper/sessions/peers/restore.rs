@@ -9,7 +9,6 @@
 //! newer ones. It repeats its request if the site starts again or falls silent. Whichever end was restored, the site then asks for all
 //! values of its filters.
 
-use glocal_core::limits::MQTT_PEER_IDLE_MS_MAX;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
@@ -18,6 +17,7 @@ use super::super::table::Value;
 use super::super::{Number, Sessions};
 use super::wire::Request;
 use crate::keeper::Keeper;
+use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 
 /// Time by which a site goes further back than the home asks, in milliseconds. The ages of entries lack their time on the link.
 const RETURN_MARGIN_MS: u64 = 2_000;

@@ -5,11 +5,7 @@ use std::collections::VecDeque;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{
-    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MAX,
-    METERED_LINGER_MS, METERED_LINGER_SLACK_MS, MQTT_PEER_DELAY_MS_MAX, MQTT_PEER_IDLE_MS_MAX, MQTT_PEER_LOSSY_MS_MAX,
-    MQTT_PEER_PLAIN_MS_MAX, MQTT_PEER_WINDOW_BYTES_MIN,
-};
+use glocal_core::limits::{COPY_WINDOW_BYTES_MAX, METERED_LINGER_MS, METERED_LINGER_SLACK_MS};
 use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
@@ -19,7 +15,18 @@ use super::super::{Number, Sessions};
 use super::is_peer;
 use super::wire::{Entry, PeerBatch, Request};
 use crate::keeper::{Address, Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
+use crate::limits::{
+    COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, MQTT_PEER_IDLE_MS_MAX,
+    MQTT_PEER_LOSSY_MS_MAX,
+};
 use crate::protocol::Packer;
+
+/// Smallest window of a peer session, in bytes: half a second of a link with 256 kbit/s.
+const MQTT_PEER_WINDOW_BYTES_MIN: u64 = 16 * 1024;
+/// Growth of the round-trip time at which the window of a peer session shrinks, in milliseconds.
+const MQTT_PEER_DELAY_MS_MAX: u64 = 500;
+/// Age from which it drops the other messages of QoS 0, in milliseconds.
+const MQTT_PEER_PLAIN_MS_MAX: u64 = 10_000;
 
 /// Batch that the peer has not confirmed.
 #[derive(Clone, Copy, Debug)]

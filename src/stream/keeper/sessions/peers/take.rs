@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
+use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::{class_of, ruled_name};
 use glocal_core::name::RawFilter;
@@ -17,6 +17,7 @@ use super::super::{Number, Sessions, tolerate};
 use super::wire::Entry;
 use crate::config::literal;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
+use crate::limits::{MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
 
 /// The home's values for one filter, as far as a site has got them.
 #[derive(Debug)]

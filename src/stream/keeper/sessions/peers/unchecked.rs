@@ -11,7 +11,6 @@
 //! After an ordinary start no site is unchecked, so nothing of this costs a link or a queue anything.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::MQTT_WITHHELD_FILTERS_MAX;
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::{Class, RawFilter};
 
@@ -21,6 +20,10 @@ use super::super::filters::Holders;
 use super::super::{Number, Sessions};
 use super::wire::Entry;
 use crate::keeper::Keeper;
+
+/// Maximum number of ended filters that a site keeps because of sites that a restored home has not heard, for each start of the home. Clients that make up
+/// a filter for each request would otherwise fill its memory.
+const MQTT_WITHHELD_FILTERS_MAX: u32 = 1024;
 
 impl Sessions {
     /// Adds the unchecked sites to the receivers of a message from another site.

@@ -6,7 +6,6 @@
 use std::ops::Bound;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::MQTT_STEP_ITEMS_MAX;
 use glocal_core::name::RawFilter;
 
 use super::super::entry::{Item, Want, WantChange};
@@ -17,6 +16,7 @@ use super::last_values::ValuesAtSite;
 use super::wire::Entry;
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
+use crate::limits::MQTT_STEP_ITEMS_MAX;
 
 /// List of this store's demands on its way into a queue.
 #[derive(Debug, Default)]

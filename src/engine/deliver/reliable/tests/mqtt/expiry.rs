@@ -1,11 +1,11 @@
 //! Messages with a Message Expiry Interval, in each place of a connection or a parked session in which they can wait.
 
-use glocal_core::limits::MQTT_PARKED_MESSAGES_MAX;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Acknowledgement, Delivery, Event, Interest};
 
 use super::stored::{tell, with_sessions};
 use super::*;
+use crate::limits::MQTT_PARKED_MESSAGES_MAX;
 use crate::session::mqtt::DisconnectKind;
 
 /// Persistent session with a Receive Maximum of 1.

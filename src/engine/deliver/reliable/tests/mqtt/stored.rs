@@ -1,7 +1,7 @@
 //! Publishers at a site with a session store.
 
 use glocal_core::access::identity::Credential;
-use glocal_core::limits::{MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX, MQTT_STORE_RETRY_MS};
+use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Event, Interest, Opened, StoreState};
 use glocal_core::name::RawFilter;
@@ -10,6 +10,7 @@ use glocal_core::time::UnixTime;
 
 use super::*;
 use crate::deliver::reliable::tests::request::unanswered;
+use crate::limits::{MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
 
 /// Returns brokers whose site has stored sessions with this interest in `s.>`, and the ports of the home and the site.
 pub(super) fn with_sessions(interest: Interest) -> (Line, Port, Port) {

@@ -1,11 +1,12 @@
 //! The place of a will among the messages of its client, and its way into a session store.
 
-use glocal_core::limits::{LINK_COST_MICROS, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_WAIT_MS_MAX};
+use glocal_core::limits::LINK_COST_MICROS;
 use glocal_core::mqtt::message::{Message as QueuedMessage, Provenance};
 use glocal_core::mqtt::stored::{self as requests, Event, Interest, Opened, StoreState, Takers};
 
 use super::stored::with_sessions;
 use super::*;
+use crate::limits::{MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_WAIT_MS_MAX};
 use crate::session::mqtt::DisconnectKind;
 
 const PRESS: Hello<'_> = Hello { will: Some(("s/state", b"")), ..V3 };
