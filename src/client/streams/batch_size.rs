@@ -12,7 +12,7 @@ pub struct BatchSize {
 
 impl BatchSize {
     /// Largest factor from one batch to the next. A rate limit lets a short burst pass at full speed.
-    const GROWTH_MAX: usize = 4;
+    const GROWTH_MAX: usize = 12;
 
     /// Returns a size that starts at `first`, and aims at batches that arrive within `target`.
     #[must_use]
@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn a_batch_takes_about_the_target_time() {
         let mut size = BatchSize::new(8, 100, Duration::from_secs(10));
-        for (count, seconds, next) in [(8, 0, 32), (3, 1, 32), (0, 60, 32), (32, 1, 100), (100, 25, 40), (2, 64, 1)] {
+        for (count, seconds, next) in [(8, 0, 96), (3, 1, 96), (0, 60, 96), (96, 1, 100), (100, 25, 40), (2, 64, 1)] {
             size.note(count, Duration::from_secs(seconds));
             assert_eq!(size.messages(), next, "{count} messages in {seconds} s");
         }
