@@ -23,7 +23,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   links      on each lossy, long, changing or stalling link, a bridge stays up for five minutes and loses no 'ctrl' message, over UDP
              and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
   tiers      each load gets 80 % of its fair share and under 2 % cross an edge again, whichever edge of four tiers is slow
-             (run/bench/tiers.sh; 15 min, needs root and a quiet machine)
+             (run/bench/tiers.sh; 20 min, needs root and a quiet machine)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh and clients.sh; 30 min)

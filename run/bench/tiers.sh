@@ -17,7 +17,7 @@ usage: run/bench/tiers.sh [--rate NAME…] [--edge NAME…] [--method NAME…] [
 
 Brokers form the chain region – global – global – region. One edge is slow, and another tenant of the same weight floods it.
 Each load must get 80 % of its fair share after framing, and at most 2 % of its payload may be sent again. Each case has
-brokers of its own. Needs root, a quiet machine, and about 12 minutes. Each filter has all its values by default.
+brokers of its own. Needs root, a quiet machine, and about 20 minutes. Each filter has all its values by default.
 
   --rate      64k, 1M, 20M              bits per second of the slow edge, which has a round trip of 40 ms
   --edge      first, middle, last       its position, in the direction of the data
@@ -31,7 +31,7 @@ brokers of its own. Needs root, a quiet machine, and about 12 minutes. Each filt
               put, get                  'glocal object put' and 'get' at the far end
               stall, drop               'bulk' after a stall of 3 s, and after the rate has dropped to a tenth
   --seconds   time that a transfer needs at its share; 50, 15 and 6 for the three rates
-  --jobs      cases at a time; 38, 12 and 3
+  --jobs      cases at a time; 38, 12 and 1
 
 examples:
   run/bench/tiers.sh

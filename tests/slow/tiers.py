@@ -20,7 +20,7 @@ SHARE_PERCENT_MIN, REPEATED_PERCENT_MAX = 80, 2
 CHOICES = {"rate": [*RATES], "load": [*LOADS, *FAULTS], "method": ["rate", "link", "nats"], "edge": [*EDGES]}
 # For each rate: the time that a transfer needs at its share, and the number of cases that two cores carry at a time.
 SECONDS = {"64k": 50, "1M": 15, "20M": 6}
-JOBS = {"64k": 38, "1M": 12, "20M": 3}
+JOBS = {"64k": 38, "1M": 12, "20M": 1}
 # Time between two starts, so that starting brokers do not take the processor from running ones.
 START_SECONDS = 0.6
 
