@@ -59,7 +59,8 @@ async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_fact
     let mut done_bytes = 0;
     let mut names = bucket.names();
     while let Some(name) = names.next().await? {
-        match download(&bucket, &name, values, all_facts).await {
+        let progress = move |bytes| store.host.progress(stream, done_bytes + bytes, total_bytes);
+        match download(&bucket, &name, values, all_facts, progress).await {
             Ok(bytes) => done_bytes += bytes,
             Err(ArchiveError::Bucket(error)) if is_of_one_object(&error) => {
                 store.warn(&format!("{stream}: {error}; so it has no file, and only its messages are exported"));
@@ -75,8 +76,14 @@ const fn is_of_one_object(error: &BucketError) -> bool {
     matches!(error, BucketError::NoObject(_) | BucketError::Changed(_) | BucketError::Damaged { .. })
 }
 
-/// Writes an object, unless an earlier run has done so. Returns its size.
-async fn download(bucket: &ObjectStore, name: &str, values: &Values, all_facts: &AllFacts) -> Result<u64> {
+/// Writes an object, unless an earlier run has done so. Returns its size. `progress` gets the bytes so far.
+async fn download(
+    bucket: &ObjectStore,
+    name: &str,
+    values: &Values,
+    all_facts: &AllFacts,
+    progress: impl Fn(u64),
+) -> Result<u64> {
     let info = bucket.info(name).await?;
     let mut facts = Facts::from(&info);
     if all_facts.of(name)?.as_ref() == Some(&facts) {
@@ -85,8 +92,12 @@ async fn download(bucket: &ObjectStore, name: &str, values: &Values, all_facts: 
     if info.link.is_none() {
         let mut download = bucket.get(name).await?;
         let mut draft = values.draft(name)?;
+        let mut written_bytes = 0;
+        progress(0);
         while let Some(chunk) = download.next().await? {
             draft.file.write_all(&chunk).map_err(ArchiveError::writing(&draft.path))?;
+            written_bytes += chunk.len() as u64;
+            progress(written_bytes);
         }
         values.finish(&draft, name)?;
         facts = Facts::from(download.info());

@@ -108,6 +108,7 @@ async fn upload_all(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<()> {
     }
 
     let bucket = store.streams.object_store(name).await?;
+    store.host.progress(stream, 0, description.count.unwrap_or(0));
     for (done, facts) in (1..).zip(all_facts.map(AllFacts::all).transpose()?.into_iter().flatten()) {
         add(job, &bucket, facts?).await?;
         store.host.progress(stream, done, description.count.unwrap_or(0));

@@ -45,8 +45,8 @@ pub(super) async fn get(home: &Home, args: Get) -> anyhow::Result<ExitCode> {
     let Get { bucket, key, revision, raw } = args;
     let store = open(home, &bucket).await?;
     let found = match revision {
-        Some(revision) => store.revision(&key, revision).await,
-        None => store.get(&key).await,
+        Some(revision) => home.with_spinner(store.revision(&key, revision)).await,
+        None => home.with_spinner(store.get(&key)).await,
     };
     let found = found.map_err(|error| buckets(home).advised(&bucket, error))?;
     let Some(entry) = found.filter(|entry| entry.change == Change::Put) else {

@@ -57,7 +57,7 @@ pub(super) async fn put(home: &Home, args: Put) -> anyhow::Result<ExitCode> {
     let (store, title) = open_origin(home, &bucket).await?;
     let value = read_payload(value.as_deref(), file.as_deref(), home.client.whoami().max_payload as usize).await?;
     let condition = if create { Condition::Absent } else { condition_of(revision) };
-    let result = store.put_with(&key, value, condition, ttl).await;
+    let result = home.with_spinner(store.put_with(&key, value, condition, ttl)).await;
     if result.is_ok() {
         warn_of_lifetime(&store, &bucket, ttl);
     }

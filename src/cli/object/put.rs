@@ -135,10 +135,16 @@ impl Contents {
         advised: impl Fn(glocal_client::BucketError) -> anyhow::Error,
     ) -> anyhow::Result<()> {
         let bar = progress(self.bytes);
+        // The upload outlives this function, and must not keep the bar on the screen.
+        let shown = bar.downgrade();
+        upload.on_stored(move |bytes| {
+            if let Some(bar) = shown.upgrade() {
+                bar.inc(bytes);
+            }
+        });
         let mut buffer = Vec::with_capacity(OBJECT_CHUNK_BYTES);
         while self.reader.read_buf(&mut buffer).await.with_context(|| format!("cannot read {}", self.title))? > 0 {
             upload.write(&buffer).await.map_err(&advised)?;
-            bar.inc(buffer.len() as u64);
             buffer.clear();
         }
         upload.flush().await.map_err(advised)

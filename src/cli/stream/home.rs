@@ -9,6 +9,7 @@ use anyhow::anyhow;
 use glocal_client::{Client, ErrorKind, PublishError, RequestError, StreamError, StreamInfo, Streams, SubscribeError};
 use glocal_core::deny::Deny;
 use glocal_core::name::SiteName;
+use indicatif::{ProgressBar, ProgressFinish};
 use serde_json::Value;
 
 use self::outage::Outage;
@@ -31,6 +32,9 @@ pub(super) const NO_SITE: &str = "the broker of the site must be up, and the edg
 
 /// Longest wait for an answer that only improves a warning.
 const GLANCE: Duration = Duration::from_secs(2);
+
+/// Wait for a response after which a terminal shows a spinner.
+const LONG_WAIT: Duration = Duration::from_secs(3);
 
 /// Longest time without progress for a command without `--timeout`.
 const STALL: Duration = Duration::from_secs(15);
@@ -149,6 +153,18 @@ impl Home {
         let Some(site) = site_of_broker(&self.client).await else { return error };
         let own = format!("this broker is the site {site}, and --site {site} uses its own streams and buckets");
         rehint(error, |hint| Some(hint.map_or_else(|| own.clone(), |hint| format!("{own}; for the home: {hint}"))))
+    }
+
+    /// Awaits the transfer of single messages, with a spinner if it takes long. Relays forward whole messages, so their progress is unknown.
+    pub(crate) async fn with_spinner<T>(&self, transfer: impl Future<Output = T>) -> T {
+        let mut transfer = Box::pin(transfer);
+        if let Ok(result) = tokio::time::timeout(LONG_WAIT, &mut transfer).await {
+            return result;
+        }
+        let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        spinner.set_message(format!("waiting for {}", self.store()));
+        spinner.enable_steady_tick(Duration::from_millis(250));
+        transfer.await
     }
 
     /// Sends a request of the JetStream API.

@@ -65,7 +65,7 @@ impl<'w> Worker<'w> {
             // An unanswered pull is a time-out. Only the store's answer shows that the consumer has no message.
             if pull.is_unanswered() { Err(StreamError::from(RequestError::Timeout)) } else { Ok(()) }
         };
-        match pulled.await {
+        match self.home.with_spinner(pulled).await {
             Ok(()) => self.home.note_answer(),
             // Messages that have arrived are leased, so they are printed first. The next pull meets the error again.
             Err(_) if !batch.is_empty() => {}

@@ -381,11 +381,13 @@ impl ObjectStore {
     async fn discard_chunks(&self, id: &str) {
         match self.delete_chunks(id).await {
             Ok(_) | Err(BucketError::NoBucket(_)) => {}
-            Err(error) => {
-                let bucket = &self.bucket.name;
-                tracing::warn!("unused chunks stay ({error}); 'glocal object prune {bucket}' deletes them");
-            }
+            Err(error) => self.warn_of_unused_chunks(&error.to_string()),
         }
+    }
+
+    fn warn_of_unused_chunks(&self, cause: &str) {
+        let bucket = &self.bucket.name;
+        tracing::warn!("unused chunks stay ({cause}); 'glocal object prune {bucket}' deletes them");
     }
 
     fn chunk_subject(&self, id: &str) -> String {

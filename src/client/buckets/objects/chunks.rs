@@ -35,6 +35,10 @@ pub(super) struct Chunks {
     was_in_doubt: bool,
     /// True if chunks may be stored that nobody needs.
     needs_deletion: bool,
+    /// True if an outage has outlasted the retries. A deletion would wait as long again.
+    is_store_away: bool,
+    /// Callback for the size of each confirmed chunk.
+    pub(super) on_stored: Box<dyn Fn(u64) + Send + Sync>,
 }
 
 impl Chunks {
@@ -42,7 +46,7 @@ impl Chunks {
         Self::with_id(store, token() + &token())
     }
 
-    const fn with_id(store: ObjectStore, id: String) -> Self {
+    fn with_id(store: ObjectStore, id: String) -> Self {
         Self {
             store,
             id,
@@ -53,6 +57,8 @@ impl Chunks {
             is_in_doubt: false,
             was_in_doubt: false,
             needs_deletion: false,
+            is_store_away: false,
+            on_stored: Box::new(|_| {}),
         }
     }
 
@@ -95,6 +101,9 @@ impl Chunks {
     /// Deletes the chunks.
     pub(super) async fn discard(&mut self) {
         self.needs_deletion = false;
+        if self.is_store_away {
+            return self.store.warn_of_unused_chunks("the store does not respond");
+        }
         // The purge request could overtake chunks that are still in flight.
         self.await_answers().await;
         self.store.discard_chunks(&self.id).await;
@@ -112,7 +121,7 @@ impl Chunks {
             }
             self.is_in_doubt = true;
             self.was_in_doubt = true;
-            budget.outlast(error).await?;
+            budget.outlast(error).await.inspect_err(|error| self.is_store_away = error.may_pass())?;
         }
         Ok(())
     }
@@ -137,7 +146,9 @@ impl Chunks {
             }
             self.last_seq = seq;
             self.confirmed += 1;
-            self.unconfirmed.pop_front();
+            if let Some(chunk) = self.unconfirmed.pop_front() {
+                (self.on_stored)(chunk.len() as u64);
+            }
         }
         Ok(())
     }

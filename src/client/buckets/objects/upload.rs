@@ -51,6 +51,11 @@ impl Upload {
         }
     }
 
+    /// Sets a callback for progress. It gets the size in bytes of each chunk that the store confirms.
+    pub fn on_stored(&mut self, callback: impl Fn(u64) + Send + Sync + 'static) {
+        self.chunks.on_stored = Box::new(callback);
+    }
+
     /// Appends bytes to the object. Waits while too many chunks are in flight.
     ///
     /// # Errors
