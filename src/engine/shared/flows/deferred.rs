@@ -94,14 +94,14 @@ impl Deferred {
         brokers: impl Iterator<Item = BrokerIndex> + Clone,
     ) -> Option<&Queue> {
         let overlaps = |queue: &Queue| brokers.clone().any(|broker| queue.targets.contains(&broker));
-        if let Some(at) = self.position(session) {
-            return self.queues.get(at).filter(|queue| overlaps(queue));
-        }
         let is_left = |queue: &Queue| queue.is_closed() && queue.client == session.principal().owner_hash();
-        let queue = self.queues.iter_mut().find(|queue| overlaps(queue) && is_left(queue))?;
+        let inherited = || self.queues.iter().position(|queue| overlaps(queue) && is_left(queue));
+        let at = self.position(session).or_else(inherited)?;
+        let queue = self.queues.get_mut(at)?;
         queue.session = Arc::clone(session);
+        // The previous message may not have used its place, if all its copies were speculative.
         queue.is_expecting = false;
-        Some(queue)
+        overlaps(queue).then_some(queue)
     }
 
     /// Reserves a place for a session's next message, if its client and the tenant, with `tenant_bytes_max`, have the capacity.
