@@ -102,13 +102,14 @@ async fn on_the_wire_there_is_not_a_byte_of_a_tenant_that_is_not_allowed() {
         global.knows_present("tenantA", 1).await;
         global.knows_present("tenantB", usize::from(carried)).await;
         let admin = fabric.client(global.at(), "admin").await;
+        // This peer acknowledges nothing, so all messages must fit the first flight.
         for tenant in ["tenantB", "tenantA"] {
             for _ in 0..MANY {
-                admin.publish(&format!("T.{tenant}.bulk.plans"), vec![0; 1000]).await.unwrap();
+                admin.publish(&format!("T.{tenant}.bulk.plans"), vec![0; 400]).await.unwrap();
             }
         }
         let bytes = |tenant: &str, class| far.heard.lock().unwrap().get(&(tenant.to_owned(), class)).copied();
-        let all = usize::try_from(MANY * 1000).unwrap();
+        let all = usize::try_from(MANY * 400).unwrap();
         eventually("tenantA's messages", async || bytes("tenantA", Class::Bulk).filter(|n| *n >= all)).await;
         if carried {
             eventually("tenantB's messages", async || bytes("tenantB", Class::Bulk).filter(|n| *n >= all)).await;

@@ -79,6 +79,7 @@ fn pages_without_room_are_asked_for_again_and_a_silent_home_is_counted() {
     for filter in ["late/1", "late/2"] {
         reader.subscribe(&mut line.nodes[A], filter, 0, b"");
     }
+    line.carry();
     line.pass(MQTT_COMMIT_MS_MAX);
     assert_eq!((line.got(&mut reader), line.drops(A, Class::Ctrl, DropReason::NotRetained)), (vec![], 2));
 }
