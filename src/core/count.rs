@@ -170,18 +170,30 @@ pub struct ClassCounters {
     pub written: Counter,
     /// Message copies made for edges. Those that a lane refuses or loses are also counted as drops.
     pub relayed_out: Counter,
-    /// Bytes of payload that this broker has sent again, as their origin.
-    pub retransmitted_bytes: Counter,
     /// Message copies received over edges.
     pub relayed_in: Counter,
     /// Accepted messages without a subscriber in the mesh.
     pub unmatched: Counter,
     /// Copies for other brokers that were lost on the way, in classes without acknowledgements.
     pub lost: Counter,
-    drops: Reasons<{ Drop::ALL.len() }>,
+    /// Drops by reason, and then the retransmitted bytes. Both are rare, so an idle tenant has no memory for them.
+    drops: Reasons<{ RETRANSMITTED + 1 }>,
 }
 
+/// Position of the retransmitted bytes among the rare counters of a class.
+const RETRANSMITTED: usize = Drop::ALL.len();
+
 impl ClassCounters {
+    /// Counts bytes of payload that this broker sends again, as their origin.
+    pub fn retransmitted(&self, bytes: u64) {
+        self.drops.add(RETRANSMITTED, bytes);
+    }
+
+    /// Returns the sum of [`Self::retransmitted`].
+    pub fn retransmitted_bytes(&self) -> u64 {
+        self.drops.value(RETRANSMITTED)
+    }
+
     /// Counts `n` drops.
     pub fn dropped(&self, reason: Drop, n: u64) {
         self.drops.add(reason as usize, n);

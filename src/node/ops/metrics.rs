@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use glocal_core::count::{ClassCounters, Counter, Drop as DropReason};
+use glocal_core::count::{ClassCounters, Drop as DropReason};
 use glocal_core::deny::{Access, Deny};
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
@@ -419,17 +419,23 @@ impl NodeCollector {
     }
 
     fn tenants(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        type Read = fn(&ClassCounters) -> &Counter;
+        type Read = fn(&ClassCounters) -> u64;
         let families: [(&str, &str, Read); 9] = [
-            ("published", "Messages accepted from clients", |c| &c.published),
-            ("published_bytes", "Payload bytes accepted from clients", |c| &c.published_bytes),
-            ("copies", "Copies for sessions: delivered, dropped or queued", |c| &c.delivered),
-            ("delivered", "Copies written to sessions", |c| &c.written),
-            ("relayed_out", "Copies for other brokers, including dropped ones", |c| &c.relayed_out),
-            ("retransmitted_bytes", "Payload bytes that this broker has sent again", |c| &c.retransmitted_bytes),
-            ("relayed_in", "Copies received from other brokers", |c| &c.relayed_in),
-            ("unmatched", "Messages without a subscriber in the fabric", |c| &c.unmatched),
-            ("lost", "Copies for other brokers that were lost on the way, at this or another broker", |c| &c.lost),
+            ("published", "Messages accepted from clients", |c| c.published.value()),
+            ("published_bytes", "Payload bytes accepted from clients", |c| c.published_bytes.value()),
+            ("copies", "Copies for sessions: delivered, dropped or queued", |c| c.delivered.value()),
+            ("delivered", "Copies written to sessions", |c| c.written.value()),
+            ("relayed_out", "Copies for other brokers, including dropped ones", |c| c.relayed_out.value()),
+            (
+                "retransmitted_bytes",
+                "Payload bytes that this broker has sent again",
+                ClassCounters::retransmitted_bytes,
+            ),
+            ("relayed_in", "Copies received from other brokers", |c| c.relayed_in.value()),
+            ("unmatched", "Messages without a subscriber in the fabric", |c| c.unmatched.value()),
+            ("lost", "Copies for other brokers that were lost on the way, at this or another broker", |c| {
+                c.lost.value()
+            }),
         ];
         let tenants = self.context.shared.tenants();
         let tenants: Vec<_> = tenants.iter_ever().collect();
@@ -438,7 +444,7 @@ impl NodeCollector {
             let mut samples = Vec::new();
             for tenant in &tenants {
                 for class in Class::ALL {
-                    let value = read(tenant.counters().class(class)).value();
+                    let value = read(tenant.counters().class(class));
                     if value > 0 {
                         samples.push((class_labels(tenant, class), value));
                     }

@@ -152,7 +152,7 @@ impl Retransmitter<'_> {
             let Some(first) = copies.first() else { continue };
             let Some(message) = first.message.message(self.tenant, class, first.seq) else { continue };
             if copies.iter().any(|copy| copy.is_retransmission) {
-                message.counters().retransmitted_bytes.add(message.payload.len() as u64);
+                message.counters().retransmitted(message.payload.len() as u64);
             }
             let targets = copies.iter().map(|copy| TargetGroups {
                 groups: copy.groups.iter().collect(),

@@ -306,6 +306,7 @@ fn a_lost_acknowledgement_doubles_nothing() {
     assert_eq!(messages(&far.read()), ["x.y=once"]);
     assert_eq!(acks(&alice.read()), [(1, 1)]);
     assert_eq!(line.drops(B, Class::Bulk, DropReason::Repeat), 1);
+    assert_eq!(line.nodes[A].tenant("tenantA").counters().class(Class::Bulk).retransmitted_bytes(), 4);
     assert!(line.is_idle());
 }
 

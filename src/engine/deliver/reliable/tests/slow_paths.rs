@@ -14,7 +14,7 @@ impl Line {
     }
 
     fn retransmitted_bytes(&self, class: Class) -> u64 {
-        self.nodes[A].tenant("tenantA").counters().class(class).retransmitted_bytes.value()
+        self.nodes[A].tenant("tenantA").counters().class(class).retransmitted_bytes()
     }
 
     /// Publishes a large message that begins with its number, at the current time.
