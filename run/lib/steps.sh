@@ -18,7 +18,10 @@ LEAN_BUILD=(CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_DEBUG=0 AWS_LC_SYS_NO_JITTER_
 
 # Exports these variables, unless 'cargo test' has left a build that can be used as it is. No release of the broker may be built with them.
 choose_lean_build() {
-    compgen -G "$TARGET_DIR/debug/incremental/*" >/dev/null || export "${LEAN_BUILD[@]}"
+    if compgen -G "$TARGET_DIR/debug/incremental/*" >/dev/null; then return 0; fi
+    export "${LEAN_BUILD[@]}"
+    # 'cargo run' has compiled the cryptography with jitter. Compiling it and all its dependants again would cost more than it saves.
+    if compgen -G "$TARGET_DIR/debug/build/aws-lc-sys-*/out/*jitterentropy*.o" >/dev/null; then unset AWS_LC_SYS_NO_JITTER_ENTROPY; fi
 }
 
 # Most jobs at a time.
