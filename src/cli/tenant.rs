@@ -38,6 +38,7 @@ mod room;
 mod safeguard;
 mod steps;
 mod streams;
+mod unwritable;
 
 const EXAMPLES: &str = "\
 Examples:

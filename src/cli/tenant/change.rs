@@ -85,6 +85,8 @@ impl Change<'_> {
                 Some(desk) => Some(self.compare_rules(desk, part).await?),
                 None => None,
             };
+            let stated = rules.as_ref().map(|rules| (rules.desk, rules.file.part.rules.as_slice()));
+            super::unwritable::warn(self.options, stated, home.as_ref().map(|_| &streams.1)).await;
             self.change(rules, home.as_ref(), &declared, streams).await
         };
         let result = result.await;
