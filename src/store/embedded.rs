@@ -17,6 +17,7 @@ mod checkpoint;
 mod commit;
 mod compaction;
 mod opening;
+mod presence;
 mod ranked;
 pub(crate) mod snapshot;
 mod stamp_check;
@@ -38,6 +39,7 @@ use redb::Database;
 
 use self::checkpoint::Checkpoint;
 use self::compaction::Compactor;
+use self::presence::Presence;
 use self::ranked::Ranked;
 pub(crate) use self::values::UnlinkedValues;
 use crate::DiskUse;
@@ -164,6 +166,7 @@ pub(crate) struct Embedded {
     /// Segments for which the database had no count at the last opening. They are never deleted.
     unknown: Mutex<Vec<u64>>,
     had_files: AtomicBool,
+    presence: Mutex<Presence>,
     is_full: AtomicBool,
     /// Result of the last [`Self::measure`].
     pub(crate) measured: Mutex<Option<DiskUse>>,
@@ -190,6 +193,7 @@ impl Embedded {
             incomplete: Mutex::default(),
             unknown: Mutex::default(),
             had_files: AtomicBool::new(false),
+            presence: Mutex::default(),
             is_full: AtomicBool::new(false),
             measured: Mutex::default(),
             lag: Lag::default(),
@@ -289,7 +293,7 @@ impl Embedded {
         self.files.lock().as_mut().map(work).ok_or(StoreError::NotOpen)
     }
 
-    /// Refills the reserve, and finds out if the disk is full.
+    /// Refills the reserve, and finds out if the disk is full or a segment was deleted.
     pub(crate) fn measure(&self) {
         let sizes = self.files.lock().as_ref().map(|files| files.sizes);
         if let Some(sizes) = sizes {
@@ -297,6 +301,7 @@ impl Embedded {
         }
         let measured = self.disk_use();
         *self.measured.lock() = measured;
+        self.search_segments();
     }
 
     fn measure_with(&self, sizes: Sizes) {

@@ -179,6 +179,11 @@ impl Local {
         self.encrypted.tables.embedded().is_some_and(Embedded::has_failed)
     }
 
+    /// Returns the names of the embedded store's files that were deleted or replaced while it was open.
+    pub fn lost_files(&self) -> Vec<String> {
+        self.encrypted.tables.embedded().map(Embedded::lost_files).unwrap_or_default()
+    }
+
     /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were suspect at the start.
     pub fn warnings(&self) -> Vec<String> {
         self.encrypted.warnings()

@@ -180,6 +180,7 @@ impl Embedded {
             self.compact(database)?;
         }
         self.had_files.store(true, Ordering::Relaxed);
+        self.note_opened_files();
         Ok(())
     }
 
