@@ -3,8 +3,10 @@
 //! No `match` here has a wildcard, so a new reason does not compile until it has its outcome.
 
 mod clients;
+mod publishers;
 
 pub use clients::{ClientNames, RefusedClients};
+pub use publishers::{FailingPublisher, FailingPublishers};
 
 use crate::count::{Drop as DropReason, Harm};
 use crate::deny::Deny;

@@ -140,6 +140,15 @@ impl Match {
         self.far_streams == FarStreams::Unknown && !self.routes.cuts().is_empty()
     }
 
+    /// Returns true if a stream, a stored session or a subscriber wants the name, even if it is out of reach now.
+    #[must_use]
+    pub fn has_receiver(&self) -> bool {
+        let is_stored = !self.homes.is_empty() || self.is_stored_far || self.queued != Interest::NONE;
+        let is_wanted_here = !self.sessions.is_empty() || !self.groups.is_empty();
+        let is_missed = self.unreached.as_ref().is_some_and(|unreached| !unreached.known.is_empty());
+        is_stored || is_wanted_here || is_missed || !self.edges.is_empty() || !self.missed.is_empty()
+    }
+
     /// Removes the unreachable brokers that are only presumed to want the name.
     pub fn forget_presumed(&mut self) {
         if let Some(unreached) = &mut self.unreached {

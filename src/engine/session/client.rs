@@ -175,6 +175,8 @@ pub(crate) struct Published {
     pub(crate) targets: u32,
     /// True if the message asks for a reply and certainly reached no responder.
     pub(crate) no_responders: bool,
+    /// True if no known stream, stored session or subscriber wants the message.
+    pub(crate) is_unwanted: bool,
     /// True if the acknowledgement comes later.
     pub(crate) pending: bool,
     pub(crate) copies: Copies,
@@ -214,7 +216,7 @@ impl Client {
         let account = Some(Arc::clone(tenant.memory()));
         let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).of(tenant.key()));
         let session = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
-        let accepted = Accepted::new(Arc::clone(&tenant), Arc::clone(session.meter()));
+        let accepted = Accepted::new(Arc::clone(&tenant), Arc::clone(session.meter()), identity.principal.owner_hash());
         let lists = Arc::clone(tenant.claims());
         let session = Arc::new(session.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
         Self {

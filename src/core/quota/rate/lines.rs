@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::TokenBucket;
 use crate::deny::Deny;
 use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND, LOG_SUMMARY_MS, WAITING_LINES_MAX};
-use crate::outcome::{ClientNames, RefusedClients};
+use crate::outcome::{ClientNames, FailingPublishers, RefusedClients};
 use crate::time::Time;
 
 /// Limiter for log lines per second, shared by any number of callers. It counts omitted lines.
@@ -88,6 +88,8 @@ pub struct TenantLines {
     pub withheld: RareLine,
     /// Lines about frames with a missing or wrong seal.
     pub seals: RareLine,
+    /// Clients whose messages go nowhere.
+    pub publishers: FailingPublishers,
     /// Agent and name of the last DENY line for each reason.
     refusals: Mutex<BTreeMap<Deny, String>>,
     /// Clients that a limit has refused, by the reason, and by whether they were within their shares.
@@ -127,6 +129,7 @@ impl Default for TenantLines {
             connections: LineLimit::new(CONNECTION_LOGS_PER_SECOND),
             withheld: RareLine::default(),
             seals: RareLine::default(),
+            publishers: FailingPublishers::default(),
             refusals: Mutex::default(),
             refused: Mutex::default(),
         }

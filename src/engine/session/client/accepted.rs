@@ -14,6 +14,10 @@ pub(super) struct Accepted {
     /// Tenant of the session.
     own: Arc<Tenant>,
     meter: Arc<Meter>,
+    /// Hash of the client's identity.
+    client: u64,
+    /// See [`glocal_core::outcome::FailingPublishers::note_accepted`].
+    seen_runs: u64,
     of: Option<(Arc<Tenant>, Class)>,
     messages: u64,
     bytes: u64,
@@ -24,8 +28,18 @@ pub(super) struct Accepted {
 
 impl Accepted {
     /// Returns an empty count for a session of the tenant `own`.
-    pub(super) const fn new(own: Arc<Tenant>, meter: Arc<Meter>) -> Self {
-        Self { own, meter, of: None, messages: 0, bytes: 0, unmatched: 0, exempt: Volume { messages: 0, bytes: 0 } }
+    pub(super) const fn new(own: Arc<Tenant>, meter: Arc<Meter>, client: u64) -> Self {
+        Self {
+            own,
+            meter,
+            client,
+            seen_runs: 0,
+            of: None,
+            messages: 0,
+            bytes: 0,
+            unmatched: 0,
+            exempt: Volume { messages: 0, bytes: 0 },
+        }
     }
 
     /// Counts one publish.
@@ -55,6 +69,9 @@ impl Accepted {
         let counters = tenant.counters().class(*class);
         let exempt = std::mem::take(&mut self.exempt);
         self.own.usage().accept(Volume { messages: self.messages - exempt.messages, bytes: self.bytes - exempt.bytes });
+        if let Some(lines) = self.own.lines_so_far().filter(|_| self.messages > exempt.messages) {
+            lines.publishers.note_accepted(self.client, &mut self.seen_runs);
+        }
         if self.own.key() != tenant.key() {
             tenant.counters().foreign_published.add(self.messages);
         }
@@ -87,7 +104,7 @@ mod tests {
             (counters.published.value(), counters.published_bytes.value(), counters.unmatched.value())
         };
         let meter = Arc::<Meter>::default();
-        let mut accepted = Accepted::new(Arc::clone(&a), Arc::clone(&meter));
+        let mut accepted = Accepted::new(Arc::clone(&a), Arc::clone(&meter), 0);
         accepted.flush_counters();
         accepted.add(&a, Class::Live, 10, true);
         accepted.add(&a, Class::Live, 5, false);

@@ -46,6 +46,8 @@ pub(crate) struct Resolution {
     pub(super) found: Match,
     /// Copy for the tenant's home.
     pub(super) home: Option<HomeCopy>,
+    /// True for an MQTT topic that no known stream, stored session or subscriber wants.
+    pub(super) is_unwanted: bool,
     copies: Copies,
 }
 
@@ -120,6 +122,7 @@ impl Resolution {
             class: destination.class(),
             name,
             epoch: permit.epoch(),
+            is_unwanted: is_mqtt && home.is_none_or(|home| home.is_guess) && !found.has_receiver(),
             found,
             home,
             copies: Copies::Unknown,

@@ -56,6 +56,9 @@ impl Identity {
         let tenant = self.shared.tenants().ever(self.principal.tenant().as_str()).cloned();
         if let Some(tenant) = &tenant {
             tenant.counters().deny(access, reason);
+            if access == Access::Write {
+                tenant.lines().publishers.note_refused(&self.principal, name, reason, self.shared.policy_epoch(), now);
+            }
         }
         let line = DenyLine { access, destination: name, principal: &self.principal, reason };
         if let Some(line) = tenant.as_ref().and_then(|tenant| line.within_limit(tenant, now)) {

@@ -208,11 +208,26 @@ impl State {
         if let Attempt::Published(published) = &attempt {
             self.store.published = self.store.published.saturating_add(1);
             self.store.is_ordered |= message.retain;
+            if published.is_unwanted && number.is_some() {
+                self.note_unreceived(message, now);
+            }
             if published.copies.queued.is_some_and(|queued| queued.here == Takers::All) {
                 self.store.via_store.add(is_stored_retained, now);
             }
         }
         attempt
+    }
+
+    /// Remembers a message that a site acknowledges although nobody wants it. Its device will believe that it is stored.
+    fn note_unreceived(&self, message: &Message<'_>, now: Time) {
+        // A retained message is kept, and the requester of a response may have left.
+        if message.retain || is_reserved(message.name) {
+            return;
+        }
+        let tenant = self.client.tenant();
+        if tenant.section().store_at(&self.identity.shared.node).is_some_and(|store| store.site.is_some()) {
+            tenant.lines().publishers.note_unreceived(&self.identity.principal, message.name, now);
+        }
     }
 
     /// Returns what the session store must know about a message.
