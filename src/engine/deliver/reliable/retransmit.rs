@@ -14,6 +14,7 @@ use glocal_core::home::{self, HomeGroup};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TURN_WORK, WORK_FOUND, WORK_TABLE_NODE};
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::message::mark_of;
 use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::table::choose_local;
 use glocal_core::tenant::Tenant;
@@ -217,14 +218,14 @@ impl Retransmitter<'_> {
         let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
         let tenant = self.tenant;
         let reason = stored.reason_of_loss(tenant, flow.class);
-        let lose = || {
+        let lose = |reason| {
             tenant.counters().class(flow.class).dropped(reason, 1);
             flow.outgoing.lock().missed(receipt);
         };
         let mut lost_answers = 0;
         let mut misses_home = false;
         if plain {
-            lose();
+            lose(if self.is_queued_for(broker, &stored, flow.class) { DropReason::Gone } else { reason });
             if counts {
                 lost_answers += 1;
             }
@@ -233,7 +234,7 @@ impl Retransmitter<'_> {
         for group in &groups {
             if HomeGroup::of(group).is_some() {
                 // The home may have stored the message, so the requester must not be told that there were no responders.
-                lose();
+                lose(reason);
                 misses_home = true;
                 continue;
             }
@@ -245,7 +246,7 @@ impl Retransmitter<'_> {
                     self.accept(flow, &stored, bytes, &mut [wanted], receipt);
                 }
                 None => {
-                    lose();
+                    lose(reason);
                     lost_answers += 1;
                 }
             }
@@ -258,6 +259,14 @@ impl Retransmitter<'_> {
         // Released last, so that the publisher also waits for the replacements.
         let finished = flow.outgoing.lock().release(receipt);
         acknowledge_publishes(finished);
+    }
+
+    /// Returns true for the live copy of a message that also waits on disk for the MQTT sessions of `broker`. Every outage drops such
+    /// copies, and the sessions still get the message.
+    fn is_queued_for(&self, broker: BrokerIndex, stored: &StoredMessage, class: Class) -> bool {
+        let is_marked = stored.message(self.tenant, class, 0).is_some_and(|message| mark_of(message.headers).is_some());
+        is_marked
+            && self.shared.brokers().name(broker).is_some_and(|node| self.tenant.section().store_at(node).is_some())
     }
 
     /// Tells the publisher that waits for `receipt` of a broker that will not get its message.
