@@ -52,6 +52,9 @@ If the fabric exists, the command only starts it, so a container can keep its co
 const ADMINISTRATOR: &str = "admin";
 const TENANT_DEFAULT: &str = "main";
 
+/// Grace period of a new fabric, in seconds. It covers the restart of a broker.
+const GRACE_PERIOD_DEFAULT_S: u32 = 60;
+
 /// Arguments of `glocal init`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -82,6 +85,9 @@ pub(crate) struct Args {
     /// Days for which a broker may be cut off, up to 240; 14 by default. No revocation reaches it meanwhile.
     #[arg(long, value_name = "DAYS", value_parser = super::units::away)]
     away_days: Option<Away>,
+    /// Time for which a broker may be out of reach before 'glocal status --check' fails; 1m by default.
+    #[arg(long, value_name = "DURATION", value_parser = super::units::grace_period)]
+    grace_period: Option<u32>,
     #[command(flatten)]
     installation: DirArgs,
     /// Only writes the files.
@@ -245,6 +251,7 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         draft.set_controller_address(listener, address);
     }
     draft.set_away(args.away_days);
+    draft.set_grace_period(args.grace_period.unwrap_or(GRACE_PERIOD_DEFAULT_S));
     let text = draft.text();
 
     let plan = control.directory.parse(&text).map_err(advised)?;
@@ -308,6 +315,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         ("--host", args.hosts.iter().any(|host| !node.hosts.contains(host))),
         ("--tenant", args.tenants.iter().any(|tenant| plan.tenant(tenant.as_str()).is_none())),
         ("--away-days", args.away_days.is_some() && args.away_days != plan.away),
+        ("--grace-period", args.grace_period.is_some_and(|seconds| seconds != plan.grace_period_s)),
         ("--enroll-address", is_moved(Listener::Enroll, &args.enroll_address)),
         ("--single-address", is_moved(Listener::Single, &args.single_address)),
     ];

@@ -46,6 +46,13 @@ pub(crate) fn away(text: &str) -> Result<Away, String> {
     days(text).ok().and_then(Away::new).ok_or_else(needed)
 }
 
+/// Parses a grace period, and returns its seconds. A number alone means seconds.
+pub(crate) fn grace_period(text: &str) -> Result<u32, String> {
+    let period = duration(text, DAY * Away::LONGEST.days())?;
+    let seconds = u32::try_from(period.as_secs()).ok().filter(|_| period.subsec_nanos() == 0);
+    seconds.ok_or_else(|| "whole seconds are needed, such as 90s, 10m or '3 weeks'".to_owned())
+}
+
 /// Parses a number of bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     check_grouping(text)

@@ -20,6 +20,7 @@ pub use self::stores::NewSite;
 use crate::names::edge_name;
 
 mod config;
+mod grace;
 mod own_cas;
 mod recover;
 mod regions;

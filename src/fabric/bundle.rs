@@ -113,6 +113,7 @@ impl Contents {
         head.edges.sort_by(|x, y| x.name.cmp(&y.name));
         head.revocations = revocations(plan, &plan.operator, keys);
         let carried = carried(plan);
+        let grace_periods = plan.grace_periods_by_tenant();
         let section = |tenant: &TenantPlan| {
             let mut section = section(plan, tenant, carried.get(&tenant.id), keys, salt);
             if let Some(terms) = &mut section.streams {
@@ -123,6 +124,9 @@ impl Contents {
                 site.terms.generation = stores.generation(&tenant.id, &site.name);
             }
             section.set_sites(sites);
+            if let Some(periods) = grace_periods.get(&tenant.id) {
+                section.set_grace_periods(periods);
+            }
             bind_id_to_critical_types(&mut section);
             // This comes last, because the re-signer can add it to a finished section, too.
             section.mark_fleets();

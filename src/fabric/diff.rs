@@ -14,6 +14,7 @@ use glocal_core::text::hex;
 
 use crate::inspect::Certificate;
 use crate::own_ca;
+use crate::plan::period_text;
 use crate::words::join;
 
 /// Returns the differences between `before` and `after`, one per line: `+` for added, `-` for removed, `~` for changed
@@ -195,6 +196,7 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
         section.region_cas().map(|(region, der)| (region.to_owned(), glocal_pki::fingerprint(der).uid())).collect()
     };
     map(lines, &format!("{tenant}: CA certificate of region"), &region_cas(before), &region_cas(after));
+    grace_periods(lines, before, after);
     let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
     set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
     let metered = |section: &Section| Vec::from_iter(section.metered_edges().map(str::to_owned));
@@ -205,6 +207,16 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
         unknown.map(|extension| (extension.kind.to_string(), digest(&extension.bytes))).collect()
     };
     map(lines, &format!("{tenant}: extension"), &unknown(before), &unknown(after));
+}
+
+fn grace_periods(lines: &mut Vec<String>, before: &Section, after: &Section) {
+    let what = format!("tenant {}: grace period", after.tenant);
+    let periods = [before, after].map(Section::grace_periods);
+    let [old, new] = periods.each_ref().map(|periods| period_text(periods.fabric_s));
+    changed(lines, &what, &old, &new);
+    let in_words = |(broker, seconds)| (broker, period_text(seconds));
+    let [old, new] = periods.map(|periods| periods.brokers_s.into_iter().map(in_words).collect());
+    map(lines, &format!("{what} of"), &old, &new);
 }
 
 /// Returns the members and the key id of a sealed tenant, in words.

@@ -20,6 +20,7 @@ mod away;
 mod ca;
 mod controller;
 mod gaps;
+mod grace;
 mod homes;
 mod mqtt;
 mod names;
@@ -41,6 +42,7 @@ mod values;
 pub use away::Away;
 pub use ca::CaPlan;
 pub use glocal_settings::units::exact_size;
+pub use grace::{GRACE_PERIOD, period_text};
 pub(crate) use homes::in_plan;
 pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
@@ -77,6 +79,8 @@ pub struct Plan {
     pub bundle_days: u32,
     /// Longest network partition (*cut*) that certificates and the bundle must outlast, if the operator has chosen one.
     pub away: Option<Away>,
+    /// Time for which a broker may be out of reach before that is a problem, in seconds.
+    pub grace_period_s: u32,
     /// Broker that renews the bundle's signature by itself.
     pub resigner: Option<NodeId>,
     /// True if the plan has no key `resigner`.
@@ -144,6 +148,8 @@ pub struct NodePlan {
     pub public: PublicAddresses,
     /// True if the broker makes its own key, and gets its files from the controller.
     pub join: bool,
+    /// Its own grace period in seconds, in place of the fabric's.
+    pub grace_period_s: Option<u32>,
     /// Tenants of its region that it serves; `None` for all. It also serves those on its edges.
     pub tenants: Option<BTreeSet<TenantId>>,
     /// Keys of its configuration that name the database of its cell, and the master key of its streams.

@@ -1,12 +1,14 @@
 //! `glocal fabric away`: shows or sets for how many days a broker may be disconnected from the fabric before its certificate or its
-//! signed rules expire.
+//! signed rules expire, and for how long its absence raises no alarm.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use glocal_controller::directory::agents;
+use glocal_core::name::NodeId;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
-use glocal_fabric::plan::Away;
+use glocal_fabric::plan::{Away, node_name, period_text};
 use glocal_fabric::words::some;
 use serde_json::{Value, json};
 
@@ -19,6 +21,10 @@ Examples:
   glocal fabric away             shows the longest cut, and its price
   glocal fabric away 60 --wait   brokers may be cut off for 60 days
   glocal fabric away --off       returns to the default
+  glocal fabric away --grace-period 5m
+                                 shorter outages do not fail 'glocal status --check'
+  glocal fabric away 30 --grace-period '3 weeks' --broker ship/b1
+                                 this ship may be at sea for three weeks without an alarm
 
 The bundle and all new certificates then last long enough, even if a cut begins just before their
 renewal. Brokers renew at once.
@@ -29,13 +35,20 @@ With copied files, set 'away_days' in the plan, and use 'glocal fabric apply --o
 /// Arguments of `glocal fabric away`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(group = clap::ArgGroup::new("period").args(["grace_period", "off"]))]
 pub(super) struct Args {
-    /// Longest cut, from 1 to 240 days. Without it or --off, nothing changes.
+    /// Longest cut, from 1 to 240 days. It applies to all brokers.
     #[arg(value_name = "DAYS", value_parser = units::away)]
     away: Option<Away>,
-    /// Removes the setting. Certificates that exist keep their dates.
+    /// Removes the setting, or with --broker that broker's own grace period. Certificates that exist keep their dates.
     #[arg(long, conflicts_with = "away")]
     off: bool,
+    /// Time for which a broker may be out of reach before that is a problem. It must fit DAYS.
+    #[arg(long, value_name = "DURATION", value_parser = units::grace_period)]
+    grace_period: Option<u32>,
+    /// Changes the grace period of only this broker.
+    #[arg(long, value_name = "REGION/NAME", value_parser = node_name, requires = "period")]
+    broker: Option<NodeId>,
     #[command(flatten)]
     common: Common,
 }
@@ -43,13 +56,20 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?;
     control.installation.as_owner(|| {
-        if args.away.is_none() && !args.off {
+        if args.away.is_none() && args.grace_period.is_none() && !args.off {
             args.common.change.wait.refuse()?;
             let (lines, document) = describe(&control, &control.directory.applied()?)?;
             return output::print(args.common.json, &document, |out| out.lines(&lines));
         }
         let changed = control.edit(|draft| {
-            draft.set_away(args.away);
+            if args.away.is_some() || (args.off && args.broker.is_none()) {
+                draft.set_away(args.away);
+            }
+            match (&args.broker, args.grace_period) {
+                (Some(broker), period) => draft.set_grace_period_of(broker, period)?,
+                (None, Some(seconds)) => draft.set_grace_period(seconds),
+                (None, None) => {}
+            }
             Ok(())
         })?;
         let (lines, document) = describe(&control, &changed.plan)?;
@@ -66,7 +86,15 @@ fn describe(control: &Control, plan: &Plan) -> anyhow::Result<(Vec<String>, Valu
             some(short.iter())
         ));
     }
+    let own_periods: BTreeMap<_, _> =
+        plan.nodes.iter().filter_map(|node| Some((node.id.to_string(), node.grace_period_s?))).collect();
+    lines.push(format!("grace period: {}", period_text(plan.grace_period_s)));
+    lines.extend(
+        own_periods.iter().map(|(broker, seconds)| format!("grace period of {broker}: {}", period_text(*seconds))),
+    );
     let document = json!({
+        "grace_period_s": plan.grace_period_s,
+        "broker_grace_periods_s": own_periods,
         "away_days": plan.days_away(),
         "bundle_days": plan.bundle_days,
         "leaf_days": plan.leaf_days,

@@ -88,8 +88,8 @@ fn changed<'t>(
 
 fn is_in_bundle(title: &str, key: &str) -> bool {
     match title.split(' ').next().unwrap_or_default() {
-        "" => ["fabric", "max_payload", "resigner", "superusers", "mqtt"].contains(&key),
-        "node" => key == "tenants",
+        "" => ["fabric", "grace_period", "max_payload", "resigner", "superusers", "mqtt"].contains(&key),
+        "node" => ["grace_period", "tenants"].contains(&key),
         "edge" => ["tenants", "metered"].contains(&key),
         "tenant" => key != "name",
         _ => true,

@@ -50,6 +50,7 @@ impl Draft {
         for entry in &newest.head().edges {
             self.recover_edge(entry, newest, &mut recovered);
         }
+        self.recover_grace_periods(signed, newest);
         recovered
     }
 

@@ -20,6 +20,7 @@ mod elsewhere;
 mod error;
 mod extensions;
 mod fleet;
+mod grace;
 mod holding;
 mod home;
 mod metered;
@@ -48,10 +49,11 @@ pub use confinement::{Confinement, Region};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
-    CELL, CONFINED_SITES, EXCLUDED_BROKERS, Extension, FLEETS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS, PAUSED_SITES,
-    SEALED, SITES, SUCCESSORS,
+    CELL, CONFINED_SITES, EXCLUDED_BROKERS, Extension, FLEETS, GRACE_PERIODS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS,
+    PAUSED_SITES, SEALED, SITES, SUCCESSORS,
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
+pub use grace::GracePeriods;
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
 pub use mqtt::{MqttTerms, RetainedTerms};

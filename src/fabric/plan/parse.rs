@@ -20,6 +20,7 @@ use glocal_settings::{At, ConfigErrors, Findings, Location, Parsed, Problem, Rea
 use super::away::{Lifetimes, read_lifetimes};
 use super::ca::{check_own_cas, read_ca};
 use super::controller::check_controller;
+use super::grace::{check_grace_periods, read_grace_period};
 use super::homes::{check_homes, read_home, read_streams};
 use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
@@ -95,6 +96,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
         leaf_days_max,
         bundle_days,
         away,
+        grace_period_s: read_grace_period(root).unwrap_or(0),
         resigner: resigner.map(|node| node.id.clone()),
         resigner_is_default: root.value("resigner").is_none(),
         agents: read_agents(root, &regions, &known),
@@ -127,6 +129,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     check_homes(&mut plan, &homes);
     check_sites(&plan, &sites);
     check_own_cas(root, &plan);
+    check_grace_periods(root, &plan);
     check_sealed(root, &plan);
     plan.omitted = Omitted::of(root, &plan);
     warn_of_loopback(root, &plan);

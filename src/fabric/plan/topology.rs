@@ -10,6 +10,7 @@ use glocal_core::name::{HostPort, Label, NodeId};
 use glocal_settings::{At, Reader};
 use rustls_pki_types::ServerName;
 
+use super::grace::read_grace_period;
 use super::homes::read_store;
 use super::names::{ReadName as _, label_name, node_name};
 use super::public::{check_addresses, read_addresses};
@@ -102,6 +103,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         ports: Ports::from_fn(|listener| table.number(listener.key(), listener.lowest_port()..=u16::MAX)),
         public: read_addresses(table),
         join,
+        grace_period_s: read_grace_period(table),
         // The entries are read when the tenants are known.
         tenants: table.value("tenants").map(|_| BTreeSet::new()),
         store: read_store(table, join),

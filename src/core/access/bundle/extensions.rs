@@ -63,6 +63,11 @@ pub(super) const RETAINED_LIMITS: u16 = 13;
 /// Type of the extension with which the plan [confines a tenant's sites](super::Confinement). It has no bytes. It is not critical, because
 /// a confined site need not know it.
 pub const CONFINED_SITES: u16 = 14;
+
+/// Type of the extension with the [grace periods](super::GracePeriods). It is not critical: a broker that does not know it reports
+/// each outage at once.
+pub const GRACE_PERIODS: u16 = 20;
+
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
     OWN_CAS,
@@ -79,6 +84,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     PAUSED_SITES,
     RETAINED_LIMITS,
     CONFINED_SITES,
+    GRACE_PERIODS,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.

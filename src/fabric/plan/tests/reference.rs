@@ -26,6 +26,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["away_days", NUMBER, "none; the other defaults allow 14",
          "[Longest cut](OPERATIONS.md#allow-long-cuts) that brokers and clients outlast. With one day added, `bundle_days` must be at \
           least twice as long, and `leaf_days` 10/3 times. No revocation reaches a broker that is cut off."],
+        ["grace_period", NUMBER, "`0`",
+         "Time for which a broker may be [out of reach without an alarm](MONITORING.md#grace-periods). A number means seconds. `glocal init` writes one minute."],
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
          "Broker that [renews the bundle](OPERATIONS.md#renew-the-bundle). It gets a key that can sign any rule. \
           A fabric that was made without one gets none by default."],
@@ -44,6 +46,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["listen", "IP address", "loopback if all `hosts` are loopback, otherwise `\"::\"`",
          "Address of all ports except `ops_listen`. `::` means all addresses of IPv4 and IPv6. \
           Loopback in a plan for several machines causes a warning."],
+        ["grace_period", NUMBER, "that of the fabric",
+         "This broker's own [grace period](MONITORING.md#grace-periods), such as three weeks for a ship. It must fit `away_days`."],
         ["broker_port", NUMBER, "`32010`", "TCP port of native clients."],
         ["quic_port", NUMBER, "`32011`", "UDP port of native clients."],
         ["bridge_port", NUMBER, "`32010`", "UDP port of other brokers."],
