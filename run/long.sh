@@ -306,13 +306,14 @@ part_cell() {
 part_sites() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
-    prepare sites_test.sh routine_test.sh status_test.sh openssl postgres tun || return 1
+    prepare sites_test.sh routine_test.sh status_test.sh alarms_test.sh openssl postgres tun || return 1
     run/tests/sites_test.sh --rounds 100 || failed=1
     run/tests/sites_test.sh --cell --rounds 26 || failed=1
     run/bench/sites.sh || failed=1
     run/tests/routine_test.sh || failed=1
     run/bench/definitions.sh || failed=1
     run/tests/status_test.sh || failed=1
+    run/tests/alarms_test.sh || failed=1
     run/tests/room_test.sh || failed=1
     return "$failed"
 }

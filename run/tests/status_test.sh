@@ -66,6 +66,7 @@ fill() {
 }
 
 must 'the controller starts' start_controller acme
+must 'it reports outages at once' on hq fabric away --grace-period 0
 must 'it gets a stream for all sites' eventually 20 on hq stream create readings --at-sites
 must 'a metered site joins' join_broker $FULL acme --site --metered --stream-bytes 100KiB
 for ((site = 1; site < SITES; site++)); do must "site $site joins" join_broker "s$site/b$site" acme --site; done

@@ -29,7 +29,8 @@ Examples:
   glocal status --state-dir state --revoked carol@region-a.pem
 
 Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage.
-With --check, 0 also means that no problem is critical, and no broker silent, cut off or awaited.
+With --check, 0 also means that no problem is critical, and no broker silent, cut off or awaited
+for longer than its grace period. The check does not notice a device that has fallen silent.
 With --revoked, 0 also means that the certificate is revoked at this broker.";
 
 /// Number of brokers or edges above which a table leaves out the healthy ones.
@@ -130,6 +131,7 @@ fn show(out: &mut Out, status: &Status, problems: &problems::List, lists_all: bo
     if let Some(summary) = problems.summary {
         out.line(&summary.to_string())?;
         print_lines(out, problems.lines(lists_all))?;
+        print_lines(out, brokers::away_line(&status.brokers))?;
         out.line("")?;
         print_lines(out, overview(status))?;
     } else {

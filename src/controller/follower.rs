@@ -19,7 +19,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_client::PemSource;
-use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS};
+use glocal_core::access::bundle::{GRACE_PERIODS, Head, KNOWN_EXTENSIONS};
 use glocal_core::backoff::Backoff;
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
@@ -388,17 +388,21 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Res
     let rests = is_current || (has_rested && rest::has_way(context, fetched).await);
     let held = held_file(context);
     let Fetched { tag, version, .. } = &*fetched;
+    let clock = &context.controller.enrolment.clock;
+    let skew = clock.skew().map(|skew| format!("&skew={}", skew.ahead_s())).unwrap_or_default();
+    // No apply depends on a broker's support for grace periods, and a metered site pays for each byte of this call.
+    let extensions = KNOWN_EXTENSIONS.iter().filter(|kind| **kind != GRACE_PERIODS);
     let path = format!(
-        "{}?tag={tag}&version={version}&holds={}&health=1&returns=1{}&extensions={}&{}",
+        "{}?tag={tag}&version={version}&holds={}&health=1&returns=1{}{skew}&extensions={}&{}",
         api::NODE,
         digest_of(&held),
         if rests { "&rests=1" } else { "" },
-        join(KNOWN_EXTENSIONS.iter()).replace(' ', ""),
+        join(extensions).replace(' ', ""),
         roots_parameter(&options.root_certificates()?)
     );
     let poller = kept.share(context, controller.clone());
     let answer = tokio::select! {
-        answer = poller.poll::<NodeFiles>(&path) => answer,
+        answer = poller.poll_dated::<NodeFiles>(&path, |date| clock.note(unix_now(), date)) => answer,
         () = rest::until(context, fetched, true), if !rests => return Ok(()),
         () = controller_returns(context), if !tag.is_empty() => {
             // The open request may wait at the controller's old address.

@@ -127,7 +127,23 @@ impl Controller {
     /// # Errors
     /// [`EnrollError`].
     pub async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, EnrollError> {
+        self.poll_dated(path, |_| ()).await
+    }
+
+    /// Works as [`Self::poll`], and passes the controller's time to `on_date`.
+    ///
+    /// # Errors
+    /// [`EnrollError`].
+    #[doc(hidden)]
+    pub async fn poll_dated<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        on_date: impl FnOnce(glocal_core::time::UnixTime),
+    ) -> Result<Option<T>, EnrollError> {
         let answer = self.call(Method::GET, path, None).await?;
+        if let Some(date) = answer.date {
+            on_date(date);
+        }
         if answer.body.is_empty() { Ok(None) } else { decode(&answer.body).map(Some) }
     }
 

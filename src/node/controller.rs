@@ -2,5 +2,6 @@
 //! and this crate shows it in reports and metrics.
 
 pub mod brokers;
+pub mod clock;
 pub mod enrolment;
 pub mod health;

@@ -1,5 +1,6 @@
 //! Access to the operating system: clocks, random numbers, file descriptors, Unix sockets, users, and the files in `state_dir`.
 
+pub(crate) mod absence_file;
 pub mod clock;
 pub mod descriptors;
 pub(crate) mod fine_timer;

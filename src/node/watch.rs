@@ -1,6 +1,7 @@
 //! Keeps what a broker must remember between two looks at its problems: when its counters grew, and the last
 //! answer of its store.
 
+pub(crate) mod absences;
 pub(crate) mod incidents;
 
 use std::sync::Arc;
@@ -9,12 +10,15 @@ use glocal_core::time::Time;
 use glocal_stream::home::Survey;
 use parking_lot::Mutex;
 
+use self::absences::Absences;
 use self::incidents::Incidents;
 use crate::streams::recent::Recent;
 
 /// Memory of the earlier looks.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
+    /// `None` until the saved absences are read.
+    pub(crate) absences: Mutex<Option<Absences>>,
     pub(crate) incidents: Mutex<Incidents>,
     /// Missed messages of each copy.
     pub(crate) missed: Recent,

@@ -176,6 +176,19 @@ tests:
             exp_annotations:
               summary: The disk of b1 lasts 1h 0m 0s
               description: Free some space, or limit a stream. 'glocal status' shows the growth of each site.
+  # A ship leaves, and its grace period ends half an hour later.
+  - interval: 1m
+    input_series:
+      - { series: 'glocal_broker_silent{instance="hq", broker="ship/b1"}', values: "0 1x60" }
+      - { series: 'glocal_broker_in_grace{instance="hq", broker="ship/b1"}', values: "_ 1x30 stale" }
+      - { series: 'glocal_edge_up{instance="hq", edge="ship"}', values: "1 0x60" }
+      - { series: 'glocal_edge_tenant_up{instance="hq", edge="ship", tenant="acme"}', values: "1 0x60" }
+      - { series: 'glocal_edge_in_grace{instance="hq", edge="ship"}', values: "_ 1x30 stale" }
+      - { series: 'glocal_stream_copies{instance="hq", tenant="acme", origin="ship", state="unreachable"}', values: "_ 1x60" }
+      - { series: 'glocal_stream_copy_in_grace{instance="hq", tenant="acme", origin="ship"}', values: "_ 1x30 stale" }
+    promql_expr_test:
+      - { expr: count(ALERTS), eval_time: 30m, exp_samples: [] }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: [{ labels: "{}", value: 4 }] }
   # One broker stays silent, and one has a short break.
   - interval: 1m
     input_series:

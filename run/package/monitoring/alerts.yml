@@ -2,6 +2,8 @@
 #
 # 'critical' should wake somebody: messages are lost, or clients cannot work. 'warning' can wait for the morning.
 #
+# The series '…_in_grace' exist while the plan's grace period covers an outage.
+#
 # A counter with a tenant or a reason appears with its first event, which increase() cannot see. Rules that must not miss that event
 # also fire for a series that is new at a broker that is not.
 groups:
@@ -71,7 +73,7 @@ groups:
   - name: glocal-fabric
     rules:
       - alert: GlocalBrokerSilent
-        expr: glocal_broker_silent == 1
+        expr: glocal_broker_silent == 1 unless glocal_broker_in_grace
         for: 3m
         labels: { severity: critical }
         annotations:
@@ -92,7 +94,7 @@ groups:
           summary: "{{ $labels.broker }} reports a problem ({{ $labels.kind }})"
           description: "'glocal status' at the controller has its text."
       - alert: GlocalBrokerBackupOld
-        expr: glocal_broker_backup_age_seconds > 2 * 86400
+        expr: glocal_broker_backup_age_seconds > 2 * 86400 unless glocal_broker_in_grace
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -102,7 +104,7 @@ groups:
   - name: glocal-edges
     rules:
       - alert: GlocalEdgeDown
-        expr: glocal_edge_up == 0 and max_over_time(glocal_edge_up[1d]) == 1
+        expr: glocal_edge_up == 0 and max_over_time(glocal_edge_up[1d]) == 1 unless glocal_edge_in_grace
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -110,14 +112,14 @@ groups:
           description: "'glocal edges' shows the cause."
       # A token for a broker adds its edge at once, and the broker may join days later.
       - alert: GlocalEdgeUnused
-        expr: max_over_time(glocal_edge_up[1d]) == 0 and glocal_edge_up == 0
+        expr: max_over_time(glocal_edge_up[1d]) == 0 and glocal_edge_up == 0 unless glocal_edge_in_grace
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "Edge {{ $labels.edge }} of {{ $labels.instance }} is down, and was not seen up in the last day"
           description: "Has its peer joined? 'glocal edges' shows the cause."
       - alert: GlocalTenantConnectionDown
-        expr: glocal_edge_tenant_up == 0
+        expr: glocal_edge_tenant_up == 0 unless on (instance, edge) glocal_edge_in_grace
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -304,9 +306,10 @@ groups:
     rules:
       - alert: GlocalCopyStalled
         expr: >-
-          sum by (instance, tenant, origin) (glocal_stream_copies{state=~"connecting|unreachable"}) > 0
+          (sum by (instance, tenant, origin) (glocal_stream_copies{state=~"connecting|unreachable"}) > 0
           or sum by (instance, tenant, origin) (glocal_stream_copy_silence_seconds > 60
-            unless on (instance, tenant, origin) glocal_stream_copies{state!~"connecting|copying|current|unreachable"})
+            unless on (instance, tenant, origin) glocal_stream_copies{state!~"connecting|copying|current|unreachable"}))
+          unless on (instance, tenant, origin) glocal_stream_copy_in_grace
         for: 10m
         labels: { severity: warning }
         annotations:

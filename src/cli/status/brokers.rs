@@ -1,6 +1,7 @@
 //! Prints the part of `glocal status` about backups. At the *controller*, which manages the fabric, it also prints the health of
 //! the other brokers.
 
+use glocal_fabric::words::some;
 use glocal_node::controller::brokers::{BrokerState, BrokerStatus};
 use glocal_node::os::last_backup::LastBackup;
 
@@ -19,11 +20,19 @@ pub(super) fn lines(of: &BrokerStatus) -> impl Iterator<Item = String> {
     of.problems.iter().map(move |problem| format!("{} {verb}: {}", of.broker, problem.text))
 }
 
+/// Returns a line about the brokers that are within their grace periods. Those whose periods end first come first.
+pub(super) fn away_line(brokers: &[BrokerStatus]) -> Option<String> {
+    let mut away = Vec::from_iter(brokers.iter().filter_map(|of| Some((of.grace_left_s?, &of.broker))));
+    away.sort_unstable();
+    let names = some(away.iter().map(|(left_s, broker)| format!("{broker} ({} left)", span(*left_s))));
+    (!away.is_empty()).then(|| format!("away within the grace period: {names}"))
+}
+
 pub(super) fn row(of: &BrokerStatus) -> Vec<String> {
     let if_reported = |text: String| if of.release.is_some() { text } else { "-".to_owned() };
     vec![
         of.broker.clone(),
-        of.state.code().to_owned(),
+        of.state_text().to_owned(),
         if_reported(of.release_text().unwrap_or_default()),
         of.last_call_s.map_or_else(|| "-".to_owned(), ago),
         if_reported(of.backup_age_s.map_or_else(|| "none".to_owned(), ago)),

@@ -14,6 +14,7 @@ use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::NodePlan;
+use glocal_node::controller::clock::Skew;
 use glocal_node::trust::unix_now;
 use hyper::StatusCode;
 
@@ -39,6 +40,8 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     if call.parameter("version").is_some() {
         let context = &call.controller.context;
         context.controller.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
+        let skew = call.parameter("skew").and_then(|seconds| Skew::new(seconds.parse().ok()?));
+        context.controller.brokers.note_skew(&node, skew);
         if call.parameter("rests").is_some() {
             context.controller.brokers.note_rest(&node, context.clock.now());
         }

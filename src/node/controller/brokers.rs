@@ -12,7 +12,8 @@ use glocal_core::time::Time;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::health::{Health, Problem};
+use super::clock::Skew;
+use super::health::{Health, Problem, Reason};
 use crate::limits::BROKER_SILENT_SECONDS;
 
 /// The brokers of the plan, without the controller.
@@ -31,6 +32,14 @@ struct Known {
     sends_reports: bool,
     /// True if the plan has a path to it, but none works.
     is_lost: bool,
+    /// Seconds for which a grace period still covers its present or last outage.
+    grace_left_s: Option<u64>,
+    /// Time that it has for its first report, in seconds.
+    report_grace_s: u32,
+    /// Start of its first call since the controller's start.
+    first_called: Option<Time>,
+    /// Clock skew that it has stated in a call since its last report.
+    skew: Option<Skew>,
     /// Its last report, with the time of arrival.
     health: Option<(Time, Health)>,
 }
@@ -69,6 +78,9 @@ pub struct BrokerStatus {
     pub broker: String,
     /// Its state.
     pub state: BrokerState,
+    /// Remaining seconds of its grace period, while it is silent, cut off or awaited within that period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_left_s: Option<u64>,
     /// Seconds since the start of its last call; `null` without one since the controller's start.
     pub last_call_s: Option<u64>,
     /// Numbers of its release; `null` without a report.
@@ -97,6 +109,7 @@ impl Brokers {
         let mut all = self.0.lock();
         let known = all.entry(node.clone()).or_insert(Known::NEW);
         known.called = Some(now);
+        known.first_called.get_or_insert(now);
         known.reached = None;
         known.sends_reports = sends_reports;
         known.health.take_if(|_| !sends_reports);
@@ -126,10 +139,28 @@ impl Brokers {
         }
     }
 
+    /// Notes the remaining grace of each broker's outage, and the fabric's period, which also covers the wait for a first report.
+    pub(crate) fn note_grace(&self, left_s: impl Fn(&str) -> Option<u64>, fabric_s: u32) {
+        for (node, known) in self.0.lock().iter_mut() {
+            known.grace_left_s = left_s(&node.to_string());
+            known.report_grace_s = fabric_s;
+        }
+    }
+
+    /// Notes the clock skew in a broker's call. A report needs a new handshake, which can fail because of that very skew.
+    pub fn note_skew(&self, node: &NodeId, skew: Option<Skew>) {
+        if let Some(known) = self.0.lock().get_mut(node) {
+            known.skew = skew;
+        }
+    }
+
     /// Notes the report of a broker that the bundle admits.
     pub fn note_health(&self, node: NodeId, health: Health, now: Time) {
         let health = Some((now, health.bounded()));
-        self.0.lock().entry(node).or_insert(Known::NEW).health = health;
+        let mut all = self.0.lock();
+        let known = all.entry(node).or_insert(Known::NEW);
+        known.health = health;
+        known.skew = None;
     }
 
     /// Returns all brokers, by name.
@@ -145,6 +176,10 @@ impl Known {
         reached: None,
         sends_reports: false,
         is_lost: false,
+        grace_left_s: None,
+        report_grace_s: 0,
+        first_called: None,
+        skew: None,
         health: None,
     };
 
@@ -154,25 +189,59 @@ impl Known {
         // The clock begins at the controller's start.
         let is_late = since(self.reached.or(self.called).unwrap_or_default()) >= BROKER_SILENT_SECONDS;
         let health = self.health.as_ref().map(|(_, health)| health);
+        let problems = self.problems(is_late);
         let state = match health {
             _ if is_expected && is_late => BrokerState::Silent,
             _ if self.is_lost && is_expected => BrokerState::CutOff,
-            Some(health) if health.problems.is_empty() => BrokerState::Ok,
+            Some(_) if problems.is_empty() => BrokerState::Ok,
             Some(_) => BrokerState::Problems,
             None if self.sends_reports => BrokerState::Awaited,
             None if self.called.is_some() => BrokerState::NoReport,
             None => self.planned,
         };
+        let report_left_s = u64::from(self.report_grace_s).saturating_sub(since(self.first_called.unwrap_or_default()));
+        let grace_left_s = match state {
+            BrokerState::Silent | BrokerState::CutOff => self.grace_left_s,
+            BrokerState::Awaited => self.grace_left_s.or((report_left_s > 0).then_some(report_left_s)),
+            _ => None,
+        };
         let backup_age = |(at, health): &(Time, Health)| Some(health.backup_age_s?.saturating_add(since(*at)));
         BrokerStatus {
             broker: node.to_string(),
             state,
+            grace_left_s,
             last_call_s: self.called.map(since),
             release: health.map(|health| health.release),
             backup_age_s: self.health.as_ref().and_then(backup_age),
-            problems: health.map(|health| health.problems.clone()).unwrap_or_default(),
+            problems,
             omitted: health.map_or(0, |health| health.omitted),
         }
+    }
+
+    /// Returns the problems of its last report, corrected by what the controller has learnt since.
+    fn problems(&self, is_silent: bool) -> Vec<Problem> {
+        let mut problems = self.health.as_ref().map(|(_, health)| health.problems.clone()).unwrap_or_default();
+        if self.grace_left_s.is_some() {
+            for problem in &mut problems {
+                // A broker before release 0.10.0 has no grace period for its own outage.
+                let is_outage = matches!(problem.reason, Reason::EdgeDown | Reason::HomeCutOff);
+                // These events are critical for a minute, and an absent broker cannot report their end.
+                let is_event = matches!(problem.reason, Reason::Dropped | Reason::Refused | Reason::ConnectionsRefused);
+                problem.critical &= !(is_outage || (is_event && is_silent));
+            }
+            problems.sort_by_key(|problem| !problem.critical);
+        }
+        let reason = Reason::ClockSkew;
+        if let Some(skew) = self.skew.filter(|_| problems.iter().all(|problem| problem.reason != reason)) {
+            problems.push(Problem {
+                kind: reason.kind(),
+                critical: false,
+                text: skew.to_string(),
+                reason,
+                tenant: None,
+            });
+        }
+        problems
     }
 }
 
@@ -196,6 +265,18 @@ impl BrokerState {
 }
 
 impl BrokerStatus {
+    /// Returns true if it is silent, cut off or awaited within its grace period.
+    #[must_use]
+    pub const fn is_away(&self) -> bool {
+        self.grace_left_s.is_some()
+    }
+
+    /// Returns the word for its state in tables.
+    #[must_use]
+    pub const fn state_text(&self) -> &'static str {
+        if self.is_away() { "away" } else { self.state.code() }
+    }
+
     /// Returns its release, such as `0.7.0`.
     #[must_use]
     pub fn release_text(&self) -> Option<String> {
@@ -238,6 +319,25 @@ mod tests {
         follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::Revoked, BrokerState::Awaited]);
         brokers.note_call(&nodes[3], false, at(999));
         assert_eq!(states(999), ["silent", "never-called", "revoked", "no-report"]);
+    }
+
+    #[test]
+    fn a_grace_period_covers_a_reported_outage_but_no_reported_loss() {
+        let node = NodeId::parse("ship/b1").unwrap();
+        let critical =
+            |reason: Reason| Problem { kind: reason.kind(), critical: true, text: String::new(), reason, tenant: None };
+        let problems = [Reason::HomeCutOff, Reason::Dropped, Reason::QueueDrops].map(critical).to_vec();
+        let brokers = Brokers::default();
+        brokers.note_call(&node, true, at(0));
+        brokers.note_health(node, Health { problems, ..Health::default() }, at(0));
+        let alarms = |seconds| {
+            let problems = brokers.list(at(seconds)).remove(0).problems;
+            Vec::from_iter(problems.iter().filter(|problem| problem.critical).map(|problem| problem.reason))
+        };
+        assert_eq!(alarms(1).len(), 3);
+        brokers.note_grace(|_| Some(9), 60);
+        assert_eq!(alarms(1), [Reason::Dropped, Reason::QueueDrops]);
+        assert_eq!(alarms(BROKER_SILENT_SECONDS), [Reason::QueueDrops]);
     }
 
     #[test]

@@ -12,6 +12,8 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use parking_lot::Mutex;
 
+use super::clock::ClockComparison;
+
 /// The work whose warning tells the phase of a rekey that is not finished.
 pub const REKEY_PHASE: &str = "phase of the rekey";
 /// The work that warns of a root's key on the controller's machine.
@@ -46,6 +48,8 @@ pub struct Enrolment {
     is_settling: AtomicBool,
     /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
     pub health_to: AtomicU64,
+    /// Difference between this broker's clock and its controller's.
+    pub clock: ClockComparison,
     /// Version of the last bundle that has revoked a whole region, once the usage of the revoked clients is saved; or 0.
     pub usage_settled: AtomicU64,
     /// Present once this broker's controller has started.

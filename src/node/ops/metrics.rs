@@ -32,6 +32,7 @@ use crate::reloader::BundleRefusal;
 use crate::streams::Figures;
 
 mod brokers;
+mod grace;
 mod mqtt;
 mod sites;
 
@@ -42,6 +43,7 @@ mod sites;
 pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<String, fmt::Error> {
     let Look { facts, findings, .. } = look;
     let refusals = facts.remarks.iter().filter(|remark| remark.reason == Reason::StreamsRefused).count();
+    let in_grace = grace::InGrace::of(&facts);
     let mut registry = Registry::with_prefix("glocal");
     registry.register_collector(Box::new(NodeCollector {
         context: context.clone(),
@@ -52,6 +54,7 @@ pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<
         refusals,
         ending: facts.clients.ending,
         problems: findings.problems,
+        in_grace,
     }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
@@ -83,6 +86,7 @@ struct NodeCollector {
     refusals: usize,
     ending: Vec<EndingCertificates>,
     problems: Vec<Problem>,
+    in_grace: grace::InGrace,
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -119,6 +123,7 @@ impl Collector for NodeCollector {
         self.sites(&mut encoder)?;
         self.mqtt(&mut encoder)?;
         self.problems(&mut encoder)?;
+        self.in_grace.encode(&mut encoder)?;
         self.brokers(&mut encoder)?;
         self.memory(&mut encoder)?;
         self.tenants(&mut encoder)

@@ -9,10 +9,12 @@ mod brokers;
 pub(crate) mod copies;
 pub(crate) mod facts;
 pub(crate) mod look;
+mod machine;
 mod mesh;
 mod older;
 mod order;
 mod problem;
+mod publishers;
 mod refusals;
 mod remarks;
 mod storage;
@@ -58,12 +60,14 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     found.extend(brokers::find(facts));
     found.extend(mesh::find(facts));
     found.extend(trust::find(facts));
+    found.extend(machine::find(facts));
     found.extend(storage::find(facts));
     found.extend(remarks::find(facts));
     found.extend(storage::advice(facts));
     found.extend(refusals::find(facts));
     found.extend(copies::find(facts));
     found.extend(traffic::find(facts));
+    found.extend(publishers::find(facts));
     let (notes, problems): (_, Vec<_>) = order::fair(found).into_iter().partition(|one| one.level == Level::Note);
     Findings { summary: Summary::of(facts, &problems), problems, notes }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PROBLEM_RECENT_MS;
+use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
 use glocal_core::name::Class;
 use glocal_core::time::Time;
 
@@ -25,6 +25,8 @@ pub(crate) enum IncidentKind {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Events {
     pub(crate) count: u64,
+    /// Time since which the events have had no pause of [`PROBLEM_LASTING_MS`].
+    pub(crate) began: Time,
     /// Time of the last look that found new ones.
     pub(crate) last: Time,
     /// Value of the counter at that time.
@@ -44,7 +46,9 @@ impl Incidents {
         let events = self.0.entry((kind, tenant)).or_default();
         if counted > events.counted {
             let earlier = if events.are_recent(now) { events.count } else { 0 };
-            *events = Events { count: earlier + (counted - events.counted), last: now, counted };
+            let goes_on = events.counted > 0 && now < events.last.plus_millis(PROBLEM_LASTING_MS);
+            let began = if goes_on { events.began } else { now };
+            *events = Events { count: earlier + (counted - events.counted), began, last: now, counted };
         }
     }
 

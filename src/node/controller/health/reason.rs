@@ -35,6 +35,8 @@ catalogue! {
     BrokerSilent in Broker;
     /// No path of working edges leads to a broker.
     BrokerCutOff in Broker;
+    /// A broker is out of reach within its grace period.
+    BrokerAway in Broker;
     /// A broker has not reported since the controller's start.
     BrokerAwaited in Broker;
     /// A broker has more problems than its report lists.
@@ -69,6 +71,8 @@ catalogue! {
     FileRefused in File;
     /// The time of the last backup cannot be read.
     BackupUnknown in File;
+    /// The last backup is old.
+    BackupOld in File;
     /// Enrolment, renewal or the contact to the controller fails.
     Enrolment in Enrolment;
     /// A rekey is not finished.
@@ -77,6 +81,8 @@ catalogue! {
     RootKey in Enrolment;
     /// The operating system refuses something that makes the broker faster.
     System in System;
+    /// The broker's clock differs from its controller's.
+    ClockSkew in System;
     /// The broker's memory is nearly full.
     MemoryLow in System;
     /// The broker has nearly all sessions that it can have.
@@ -95,6 +101,8 @@ catalogue! {
     StoreSilent in Store;
     /// The store's files cannot be used.
     StoreFailed in Store;
+    /// Files of the running store were deleted or replaced.
+    StoreFilesLost in Store;
     /// The store has met damaged rows.
     StoreDamaged in Store;
     /// Commits have failed.
@@ -141,6 +149,10 @@ catalogue! {
     TenantLow in Clients;
     /// Devices at a site publish for a stream that only the home has.
     FarTopics in Clients;
+    /// Acknowledged messages of devices at a site reach no stream and no subscriber.
+    MessagesUnreceived in Messages;
+    /// All publishes of a client are refused.
+    PublishesRefused in Clients;
     /// A device loses its connection again and again.
     DeviceFailing in Clients;
     /// A proxy for devices with passwords does not run.

@@ -10,7 +10,7 @@ use crate::controller::brokers::{BrokerState, BrokerStatus};
 pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
     let columns: &[Column<BrokerStatus>] = &[
         ("broker", |row| Cell::text(row.broker.as_str())),
-        ("state", |row| Cell::text(row.state.code())),
+        ("state", |row| Cell::text(row.state_text())),
         ("release", |row| row.release_text().map_or(Cell::Unknown, Cell::text)),
         ("called", |row| Cell::count_if_known(row.last_call_s)),
         ("backup", |row| Cell::count_if_known(row.backup_age_s)),
@@ -23,5 +23,5 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
 
 fn urgency(row: &BrokerStatus) -> u64 {
     let worst = row.problems.first().map_or(0, |problem| 1 + u64::from(problem.critical));
-    if matches!(row.state, BrokerState::Silent | BrokerState::CutOff) { 3 } else { worst }
+    if matches!(row.state, BrokerState::Silent | BrokerState::CutOff) && !row.is_away() { 3 } else { worst }
 }

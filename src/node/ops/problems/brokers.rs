@@ -31,9 +31,10 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let all =
         |is_wanted: &dyn Fn(&BrokerStatus) -> bool| Vec::from_iter(facts.brokers.iter().filter(|of| is_wanted(of)));
     let mut found = Vec::new();
-    found.extend(silent(&all(&|of| of.state == BrokerState::Silent)));
-    found.extend(cut_off(facts, &all(&|of| of.state == BrokerState::CutOff)));
+    found.extend(silent(&all(&|of| of.state == BrokerState::Silent && !of.is_away())));
+    found.extend(cut_off(facts, &all(&|of| of.state == BrokerState::CutOff && !of.is_away())));
     found.extend(awaited(facts, &all(&|of| of.state == BrokerState::Awaited)));
+    found.extend(away(facts, &all(&|of| of.state != BrokerState::Awaited && of.is_away())));
     found.extend(reported(&facts.brokers));
     found.extend(cut_reports(&all(&|of| of.omitted > 0)));
     found
@@ -70,6 +71,13 @@ fn cut_off(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     let cause = format!("No path of working edges leads there, so messages wait or are refused. {detail}");
     let problem = entry(brokers, Level::Critical, Reason::BrokerCutOff, ["is cut off", "are cut off"], &cause);
     Some(Problem { command: facts.ask("edges").command, place: None, ..problem })
+}
+
+fn away(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
+    brokers.first()?;
+    let cause = "The state there is not known. This becomes critical when the grace period ends.";
+    let problem = entry(brokers, Level::Note, Reason::BrokerAway, ["is away", "are away"], cause);
+    Some(Problem { command: facts.ask("status").command, place: None, ..problem })
 }
 
 fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
@@ -146,6 +154,8 @@ impl Summary {
         *summary.count_of(own.map(|problem| problem.level).min()) += 1;
         for of in &facts.brokers {
             let count = match of.state {
+                _ if of.is_away() && of.problems.iter().any(|problem| problem.critical) => &mut summary.critical,
+                _ if of.is_away() => &mut summary.away,
                 BrokerState::Ok | BrokerState::Problems => {
                     summary.count_of(of.problems.iter().map(|problem| Level::critical_if(problem.critical)).min())
                 }
@@ -181,6 +191,7 @@ impl fmt::Display for Summary {
             (self.cut_off, "cut off"),
             (self.critical, "critical"),
             (self.warning, "with warnings"),
+            (self.away, "away"),
             (self.awaited, "awaited"),
             (self.unwatched, "not watched"),
         ];

@@ -27,7 +27,8 @@ fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
     let brokers = owner.lost_stores.get(&None).filter(|_| !facts.is_starting())?.join(", ");
     let title = format!("{} cannot reach its home at {brokers}", owner.store());
     let cause = "It stores messages until its quota is full, and catches up when a bridge is back.";
-    Some(Problem::new(Level::Critical, Reason::HomeCutOff, title, cause, facts.ask("edges")).tenant(&owner.tenant))
+    let level = if owner.away_stores.contains(&None) { Level::Note } else { Level::Critical };
+    Some(Problem::new(level, Reason::HomeCutOff, title, cause, facts.ask("edges")).tenant(&owner.tenant))
 }
 
 /// Returns the problem of a copy that has stopped, or has heard nothing for longer than a restart of its origin takes.
@@ -37,6 +38,11 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     if lost.is_some_and(|brokers| brokers.iter().any(|broker| facts.tells_of_loss(broker))) {
         return None;
     }
+    let is_silent = copy.state.is_healthy() || copy.state == CopyState::Unreachable;
+    if is_silent && owner.away_stores.contains(&copy.site) {
+        return None;
+    }
+    let is_overdue = copy.silent_ms.unwrap_or(facts.uptime_ms) >= STALLED_MS.max(facts.grace.fabric_ms);
     let stalled =
         ("is stalled", "It catches up by itself when the origin answers again. Look at the edges on the way.");
     let (is_failure, (what, advice)) = match copy.state {
@@ -44,7 +50,7 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
         CopyState::Current | CopyState::Copying | CopyState::Connecting if !is_stalled => return None,
         CopyState::Current | CopyState::Copying | CopyState::Connecting => (false, stalled),
         // A lost broker has a problem of its own. Otherwise no edge on the way carries the tenant.
-        CopyState::Unreachable => (lost.is_none() && copy.silent_ms.unwrap_or(facts.uptime_ms) >= STALLED_MS, stalled),
+        CopyState::Unreachable => (lost.is_none() && is_overdue, stalled),
         CopyState::Missing => {
             (is_not_taken(facts, owner, copy), ("finds no origin", "Create the origin, or remove the copy."))
         }
@@ -67,7 +73,6 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     if facts.standing == Standing::Controller {
         problem.brokers = lost.cloned().unwrap_or_default();
     }
-    let is_silent = copy.state.is_healthy() || copy.state == CopyState::Unreachable;
     Some(problem.since(copy.silent_ms.filter(|_| is_silent).map(|ms| ms / 1000)))
 }
 

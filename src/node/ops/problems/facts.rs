@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::name::SiteName;
-use glocal_core::outcome::ClientNames;
+use glocal_core::outcome::{ClientNames, FailingPublisher};
 use glocal_core::text::shell_word;
 use glocal_core::time::UnixTime;
 use glocal_stream::home::Survey;
@@ -13,12 +13,14 @@ use glocal_stream::home::Survey;
 use super::problem::Step;
 use crate::control_queue::KnownEdge;
 use crate::controller::brokers::{BrokerState, BrokerStatus};
+use crate::controller::clock::Skew;
 use crate::controller::health::Reason;
 use crate::edges::status::Failure;
 use crate::limits::PROBLEM_CONNECTING_MS;
 use crate::ops::protocol::status::{BundleStatus, Cell, Outlook};
 use crate::os::last_backup::LastBackup;
 use crate::trust::ending::Certificates;
+use crate::watch::absences::Grace;
 use crate::watch::incidents::IncidentKind;
 
 /// State of one broker at one time.
@@ -33,6 +35,7 @@ pub(crate) struct Facts {
     pub(crate) standing: Standing,
     pub(crate) remarks: Vec<Remark>,
     pub(crate) backup: Option<LastBackup>,
+    pub(crate) clock_skew: Option<Skew>,
 
     /// The broker's certificate, if it needs attention.
     pub(crate) certificate: Option<OwnCertificate>,
@@ -41,11 +44,23 @@ pub(crate) struct Facts {
     pub(crate) clients: Certificates,
 
     pub(crate) mesh: Mesh,
+    pub(crate) grace: Grace,
     /// At a controller, the other brokers.
     pub(crate) brokers: Vec<BrokerStatus>,
     pub(crate) store: Store,
     pub(crate) incidents: Vec<Incident>,
+    pub(crate) publishers: Vec<Publishers>,
     pub(crate) load: Load,
+}
+
+/// Clients of one tenant whose messages go nowhere.
+#[derive(Debug, Default)]
+pub(crate) struct Publishers {
+    pub(crate) tenant: String,
+    /// Those whose acknowledged messages reach no stream and no subscriber.
+    pub(crate) unreceived: Vec<FailingPublisher>,
+    /// Those whose publishes are all refused.
+    pub(crate) refused: Vec<FailingPublisher>,
 }
 
 /// Place of the broker's log.
@@ -145,6 +160,8 @@ pub(crate) struct Store {
     /// For each copy of the survey, the milliseconds since it has missed a message, if that was lately.
     pub(crate) missed_ms: Vec<Option<u64>>,
     pub(crate) has_failed: bool,
+    /// Names of the open files that were deleted or replaced.
+    pub(crate) lost_files: Vec<String>,
     pub(crate) is_disk_full: bool,
     pub(crate) damaged_rows: Option<u64>,
     pub(crate) cell: Option<Cell>,
@@ -159,6 +176,8 @@ pub(crate) struct Owner {
     pub(crate) site: Option<SiteName>,
     /// Its other stores that are out of reach, with their brokers.
     pub(crate) lost_stores: BTreeMap<Option<SiteName>, Vec<String>>,
+    /// Its other stores whose outages a grace period covers.
+    pub(crate) away_stores: BTreeSet<Option<SiteName>>,
 }
 
 /// Recent events of one counter.
@@ -169,6 +188,10 @@ pub(crate) struct Incident {
     pub(crate) count: u64,
     /// Time since the last event, in milliseconds.
     pub(crate) idle_ms: u64,
+    /// Time for which the events have gone on without a long pause, in milliseconds.
+    pub(crate) lasted_ms: u64,
+    /// True if a grace period covers an outage of the tenant's home.
+    pub(crate) is_home_away: bool,
     /// Clients that it has hit, as far as they are known.
     pub(crate) clients: ClientNames,
     /// Clients within their shares that got no connection, and the milliseconds since the last of these refusals.
@@ -253,7 +276,17 @@ impl Remark {
 impl Incident {
     /// Returns an incident without a tenant and without clients.
     pub(super) fn new(kind: IncidentKind, count: u64, idle_ms: u64) -> Self {
-        Self { kind, tenant: None, count, idle_ms, clients: ClientNames::default(), locked_out: None, example: None }
+        Self {
+            kind,
+            tenant: None,
+            count,
+            idle_ms,
+            lasted_ms: 0,
+            is_home_away: false,
+            clients: ClientNames::default(),
+            locked_out: None,
+            example: None,
+        }
     }
 }
 

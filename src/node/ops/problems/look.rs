@@ -1,8 +1,10 @@
 //! Takes one look at a running broker: gathers its [`Facts`], and finds their problems.
 
+mod absences;
 pub(crate) mod edges;
 mod incidents;
 mod paths;
+mod publishers;
 mod remarks;
 mod store;
 
@@ -27,6 +29,7 @@ use crate::os::last_backup::LastBackup;
 use crate::reload::awaited;
 use crate::streams::HomeRefusal;
 use crate::trust::{Trust, unix_now};
+use crate::watch::absences::Grace;
 
 /// Time for which a request of an operator waits for the task of the home. It is well below the deadline of the request.
 const SHORT: Duration = Duration::from_secs(1);
@@ -55,6 +58,7 @@ struct View<'c> {
     tenants: Arc<Tenants>,
     only: Option<&'c Tenant>,
     now: Time,
+    grace: Grace,
 }
 
 /// Answers of other tasks.
@@ -76,7 +80,8 @@ pub(crate) async fn keep_looking(context: Context) {
             }
         }
     };
-    context.stop.run_until_cancelled(looking).await;
+    let both = async { tokio::join!(looking, absences::keep_sampling(&context)) };
+    context.stop.run_until_cancelled(both).await;
 }
 
 /// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the broker ends.
@@ -96,7 +101,8 @@ pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience:
     // The work grows with the number of tenants, so it stays outside the threads of sessions.
     let looked = tokio::task::spawn_blocking(move || {
         let (trust, tenants) = (context.trust(), context.shared.tenants());
-        let view = View { context: &context, trust, tenants, only: only.as_deref(), now: context.clock.now() };
+        let grace = absences::sample(&context, &trust.bundle().grace_periods(), &edges);
+        let view = View { context: &context, trust, tenants, only: only.as_deref(), now: context.clock.now(), grace };
         let facts = view.facts(answers, &edges);
         Look { findings: find(&facts), facts, edges }
     });
@@ -138,6 +144,9 @@ impl View<'_> {
             brokers: Vec::new(),
             incidents: incidents::recent(self, &store),
             load: self.load(),
+            grace: self.grace.clone(),
+            publishers: publishers::failing(self),
+            clock_skew: context.controller.enrolment.clock.skew(),
             mesh,
             store,
         };

@@ -34,7 +34,7 @@ fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
     let is_new = !has_failed && outage.since_ms < PROBLEM_CONNECTING_MS;
     let level = match facts.standing {
         _ if is_lost && facts.tells_of_loss(peer) => return None,
-        _ if is_new => Level::Note,
+        _ if is_new || (is_lost && facts.grace.covers(peer)) => Level::Note,
         _ if !is_lost => Level::Warning,
         Standing::Alone | Standing::Follower { reaches_controller: false } => Level::Critical,
         Standing::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
@@ -61,7 +61,9 @@ fn is_expected(facts: &Facts, broker: &str) -> bool {
 fn connection_down(facts: &Facts, edge: &OwnEdge, tenant: &str, outage: &Outage) -> Problem {
     let title = format!("The connection of {tenant} on edge {} is down", edge.name);
     let step = facts.ask(&format!("edges --tenant {tenant}"));
-    let problem = Problem::new(Level::Critical, Reason::ConnectionDown, title, explain(facts, outage), step);
+    let is_in_grace = outage.since_ms < facts.grace.fabric_ms || facts.grace.covers(&edge.peer);
+    let problem =
+        Problem::new(Level::critical_if(!is_in_grace), Reason::ConnectionDown, title, explain(facts, outage), step);
     problem.tenant(tenant).since(Some(outage.since_ms / 1000))
 }
 
@@ -106,7 +108,8 @@ const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
 fn far_brokers(facts: &Facts) -> Option<Problem> {
     let is_far = |broker: &&String| facts.mesh.own_edges.iter().all(|edge| edge.peer != **broker);
     let is_untold = |broker: &&String| is_expected(facts, broker) && !facts.tells_of_loss(broker);
-    let lost: ClientNames = facts.mesh.lost.iter().filter(is_far).filter(is_untold).cloned().collect();
+    let overdue = facts.mesh.lost.iter().filter(|broker| !facts.grace.covers(broker));
+    let lost: ClientNames = overdue.filter(is_far).filter(is_untold).cloned().collect();
     if lost.is_empty() {
         return None;
     }

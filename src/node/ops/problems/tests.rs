@@ -1,5 +1,7 @@
 //! Tests of the list of problems, with facts as values.
 
+mod grace;
+
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
@@ -75,7 +77,16 @@ fn copy(state: CopyState, is_at_sites: bool, silent_ms: u64) -> CopyReport {
 
 fn broker(name: &str, state: BrokerState, problems: Vec<health::Problem>) -> BrokerStatus {
     let broker = name.to_owned();
-    BrokerStatus { broker, state, last_call_s: Some(300), release: None, backup_age_s: None, problems, omitted: 0 }
+    BrokerStatus {
+        broker,
+        state,
+        grace_left_s: None,
+        last_call_s: Some(300),
+        release: None,
+        backup_age_s: None,
+        problems,
+        omitted: 0,
+    }
 }
 
 fn report_of(reason: Reason, critical: bool, tenant: &str, text: String) -> health::Problem {
@@ -153,6 +164,21 @@ fn only_a_copy_that_collects_from_sites_can_be_critical() {
     assert_eq!(level(copy(CopyState::Missing, true, 0)), Some(Level::Warning));
     assert_eq!(level(copy(CopyState::Current, true, 59_999)), None);
     assert_eq!(level(copy(CopyState::Quiet, true, 500_000)), None);
+}
+
+#[test]
+fn hostile_topics_stay_short_text_and_do_not_hide_the_topic_of_a_fleet() {
+    let publisher = |subject: &str| glocal_core::outcome::FailingPublisher {
+        client: "plant/press".to_owned(),
+        subject: subject.as_bytes().into(),
+        at: glocal_core::time::Time(0),
+    };
+    let unreceived = [&"\x1b'".repeat(200), "a", "b", "reading.p2", "reading.p1"].map(publisher).to_vec();
+    let mut facts = running(Standing::Alone);
+    facts.publishers.push(facts::Publishers { tenant: "acme".to_owned(), unreceived, refused: Vec::new() });
+    assert_eq!(levels(&facts), [(Level::Warning, Reason::MessagesUnreceived)]);
+    let text = find(&facts).problems.remove(0).text;
+    assert!(text.contains("such as 'reading/p1', ") && !text.contains('\x1b') && text.len() < 300, "{text}");
 }
 
 #[test]

@@ -69,6 +69,9 @@ fn denied(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Pro
         (plain(reason), facts.search_log(&format!("DENY .*tenant={tenant},")))
     };
     let (level, kind) = judge(Outcome::of_denial(reason), incident, Reason::Refused);
+    // The publisher knows of the refusal, so nothing is lost while the outage is within its grace period.
+    let is_in_grace = incident.is_home_away || incident.lasted_ms < facts.grace.fabric_ms;
+    let level = if level == Level::Critical && is_in_grace { Level::Warning } else { level };
     let event = format!("of {tenant} refused ({}){}", reason.code(), naming(&incident.clients));
     let mut problem = Problem::new(level, kind, format!("operations {event}"), cause, step);
     // A client chooses the name in the example, so it stays out of the text.

@@ -62,6 +62,9 @@ pub struct Summary {
     pub silent: usize,
     /// Brokers that the mesh does not reach, and that are not silent yet.
     pub cut_off: usize,
+    /// Brokers that are silent, cut off or awaited within their grace periods.
+    #[serde(default)]
+    pub away: usize,
     /// Brokers with a critical problem.
     pub critical: usize,
     /// Brokers with warnings only.

@@ -11,7 +11,6 @@ pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
     let context = view.context;
     let node = context.shared.node.to_string();
     let reached = reachable(&node, edges);
-    let planned = connected(&node, edges.iter());
     let is_far = |edge: &&KnownEdge| edge.ends.iter().all(|end| *end != node && reached.contains(end.as_str()));
     let own_edges: Vec<_> = context.edges.list().iter().map(|status| own_edge(view, status)).collect();
     Mesh {
@@ -20,8 +19,14 @@ pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
         has_metered_edge: context.edges.list().iter().any(|status| status.edge().is_metered()),
         slow_paths: super::paths::slow(view, edges),
         far_edges: edges.iter().filter(|edge| edge.cost.is_none()).filter(is_far).cloned().collect(),
-        lost: planned.difference(&reached).map(|broker| (*broker).to_owned()).collect(),
+        lost: lost(&node, edges),
     }
+}
+
+/// Returns the brokers to which the plan has a path from `own`, but none that works.
+pub(super) fn lost(own: &str, edges: &[KnownEdge]) -> BTreeSet<String> {
+    let planned = connected(own, edges.iter());
+    planned.difference(&reachable(own, edges)).map(|broker| (*broker).to_owned()).collect()
 }
 
 /// Returns the brokers to which edges that are up lead from `own`, including `own`.

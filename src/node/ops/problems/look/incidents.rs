@@ -21,7 +21,8 @@ pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
         incidents.recent(view.now)
     };
     let describe = |(kind, key, events): (_, Option<_>, Events)| {
-        let incident = Incident::new(kind, events.count, view.millis_since(events.last));
+        let lasted_ms = events.last.micros_since(events.began) / 1000;
+        let incident = Incident { lasted_ms, ..Incident::new(kind, events.count, view.millis_since(events.last)) };
         match key {
             None => view.is_whole().then_some(incident),
             Some(key) => {
@@ -64,6 +65,8 @@ fn with_clients(view: &View<'_>, store: &Store, tenant: &Tenant, mut incident: I
     let refused = |reason, is_within_share| lines?.refused_clients(reason, is_within_share, view.now);
     let above_limit = |reason| refused(reason, false).map(|(clients, _)| clients).unwrap_or_default();
     incident.tenant = Some(tenant.id().to_string());
+    incident.is_home_away =
+        tenant.section().streams.as_ref().is_some_and(|terms| super::store::is_away(view, &terms.home));
     match incident.kind {
         IncidentKind::Denied(reason) => {
             incident.clients = above_limit(reason);

@@ -26,6 +26,7 @@ pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Opt
         silent_ms: (!has_survey).then(|| view.millis_since(surveyed_at)),
         missed_ms: watch.missed.review(missed, view.now),
         has_failed: files.has_failed(),
+        lost_files: files.lost_files(),
         is_disk_full: files.is_full(),
         damaged_rows: Some(survey.damaged).filter(|rows| *rows > 0 && view.is_whole()),
         cell: files.cell_status().as_ref().map(cell),
@@ -49,7 +50,17 @@ fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<Owner> {
         tenant: tenant.id().to_string(),
         site: section.store_at(&view.context.shared.node).and_then(|store| store.site.cloned()),
         lost_stores: section.stores().filter(|_| !mesh.lost.is_empty()).filter_map(lost).collect(),
+        away_stores: section
+            .stores()
+            .filter(|store| is_away(view, &store.terms.home))
+            .map(|store| store.site.cloned())
+            .collect(),
     })
+}
+
+/// Returns true if a grace period covers an outage of a store's broker.
+pub(super) fn is_away(view: &View<'_>, home: &bundle::Home) -> bool {
+    home.brokers().iter().any(|broker| view.grace.covers(&broker.to_string()))
 }
 
 fn cell(status: &CellStatus) -> Cell {

@@ -1,0 +1,27 @@
+//! Gathers the clients whose messages go nowhere.
+
+use glocal_core::name::{Class, RawName};
+use glocal_core::tenant::Tenant;
+
+use super::super::facts::Publishers;
+use super::View;
+
+pub(super) fn failing(view: &View<'_>) -> Vec<Publishers> {
+    view.shown_tenants().filter_map(|tenant| of_tenant(view, tenant)).collect()
+}
+
+fn of_tenant(view: &View<'_>, tenant: &Tenant) -> Option<Publishers> {
+    let publishers = &tenant.lines_so_far()?.publishers;
+    let unreceived = publishers.unreceived(|subject| is_repaired(tenant, subject), view.now);
+    let refused = publishers.refused(view.now);
+    let has_any = !unreceived.is_empty() || !refused.is_empty();
+    has_any.then(|| Publishers { tenant: tenant.id().to_string(), unreceived, refused })
+}
+
+/// Returns true if a subject certainly has a receiver now. A table that is not in sync assumes remote receivers for all subjects.
+fn is_repaired(tenant: &Tenant, subject: &[u8]) -> bool {
+    let Ok(name) = RawName::parse(subject) else { return false };
+    let found = tenant.table().find(Class::Ctrl, name, &tenant.section());
+    let is_stored_here = found.homes.iter().any(|(broker, _)| broker.is_none());
+    is_stored_here || found.is_stored_far || !found.sessions.is_empty() || (found.in_sync && found.has_receiver())
+}
