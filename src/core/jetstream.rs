@@ -4,6 +4,7 @@
 
 mod duration;
 mod error;
+pub mod forward;
 mod status;
 
 pub use duration::duration_ns;

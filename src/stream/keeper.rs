@@ -73,6 +73,7 @@ use bounds::rolling::Rolled;
 pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use bounds::usage::{Lost, Totals};
 use consuming::flow::Flow;
+pub use consuming::forward::ForwardReport;
 use consuming::listeners::Listeners;
 use copies::definitions::Definitions;
 pub use copies::definitions::{DefinitionState, Gap};

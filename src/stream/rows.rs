@@ -240,6 +240,23 @@ pub(crate) struct ConsumerRow {
     /// Agent with whose rights the consumer writes its dead letters. Releases up to 0.6.0 have not stored it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) letters_by: Option<Box<str>>,
+    /// Losses of the forward that uses the consumer. Releases up to 0.9.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) forward: Option<Box<ForwardRow>>,
+}
+
+/// Messages that a forward has not delivered, and that its consumer no longer tracks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ForwardRow {
+    /// Number of messages that retention has deleted. It starts again after a day without a loss.
+    pub(crate) missed: u64,
+    /// Time of the last such deletion.
+    pub(crate) missed_ns: u64,
+    /// Number of dead letters that the consumer's list had no capacity for, and their lowest and highest sequence.
+    pub(crate) unlisted: u64,
+    pub(crate) unlisted_first: u64,
+    pub(crate) unlisted_last: u64,
 }
 
 /// State of an origin for one copy, besides the position of its consumer.

@@ -362,6 +362,7 @@ HEADERS = {
     "Glocal-Mqtt-Response": TARGETS,
     "Glocal-Mqtt-Retain": ["1"],
     "Glocal-Mqtt-Writer": ["1 1 1 1"],
+    "Glocal-Forward-Note": ["none", "refused 23503"],
     "Glocal-Origin": ["1 99 readings@plant readings.a"],
     "Glocal-Path": ["collected@home"],
     "Glocal-Sender": ["(tenant)/site/anna"],

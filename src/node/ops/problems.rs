@@ -8,6 +8,7 @@
 mod brokers;
 pub(crate) mod copies;
 pub(crate) mod facts;
+mod forwards;
 pub(crate) mod look;
 mod machine;
 mod mesh;
@@ -62,6 +63,7 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     found.extend(trust::find(facts));
     found.extend(machine::find(facts));
     found.extend(storage::find(facts));
+    found.extend(forwards::find(facts));
     found.extend(remarks::find(facts));
     found.extend(storage::advice(facts));
     found.extend(refusals::find(facts));

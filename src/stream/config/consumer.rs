@@ -145,7 +145,7 @@ pub struct ConsumerConfig {
     #[serde(skip_serializing_if = "is_default")]
     mem_storage: bool,
     #[serde(skip_serializing_if = "is_default")]
-    metadata: BTreeMap<String, String>,
+    pub(crate) metadata: BTreeMap<String, String>,
     /// Time until which nothing is delivered.
     #[serde(skip_serializing_if = "is_default")]
     pub pause_until: Option<String>,

@@ -7,6 +7,7 @@ pub(super) mod consumer;
 pub(super) mod dead;
 pub(super) mod deliver;
 pub(super) mod flow;
+pub(super) mod forward;
 mod host;
 pub(super) mod listeners;
 pub(super) mod pending;

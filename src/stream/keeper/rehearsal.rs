@@ -75,7 +75,7 @@ impl Rehearsal {
         let id = ConsumerId { stream: catalog.stream_id(stream)?, number: catalog.next_number()? };
         let config = ConsumerConfig::read(config)?.complete(&catalog.stream(id.stream)?.row.config)?;
         let filters = config.filters()?;
-        let row = ConsumerRow { config, created_ns: 0, copy: None, letters_by: None };
+        let row = ConsumerRow { config, created_ns: 0, copy: None, letters_by: None, forward: None };
         self.keeper.put_consumer(Consumer::new(id, row, filters, Time::default()));
         Ok(())
     }

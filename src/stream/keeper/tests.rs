@@ -36,6 +36,7 @@ mod devices;
 mod expiry;
 mod fast;
 mod flow;
+mod forwards;
 mod gate;
 mod history;
 mod hostile;

@@ -123,6 +123,12 @@ catalogue! {
     QueueStuck in Consumer;
     /// A consumer gives messages up.
     DeadLetters in Consumer;
+    /// A forward waits for its receiver, or makes no progress.
+    ForwardStalled in Consumer;
+    /// Retention has deleted messages that a forward had not delivered.
+    ForwardMissed in Consumer;
+    /// A forward has set messages aside.
+    ForwardDeadLetters in Consumer;
     /// The queue for another store drops acknowledged MQTT messages.
     QueueDrops in Queue;
     /// A source or a mirror has stopped.

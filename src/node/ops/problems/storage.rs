@@ -158,6 +158,10 @@ fn of_queue(owner: &Owner, Queue { stream, consumer, is_of_copy, backlog }: &Que
     if *is_of_copy {
         return None;
     }
+    // A forward has its own problems, except for dead letters that have moved to another stream.
+    if backlog.forward.is_some_and(|forward| backlog.state != QueueState::GivingUp || backlog.dead <= forward.dead) {
+        return None;
+    }
     let queue = || format!("Queue {stream}/{consumer} of {}", owner.tenant);
     let stuck = |cause| {
         let step = owner.command("stream metrics", None);

@@ -183,8 +183,15 @@ fn hostile_topics_stay_short_text_and_do_not_hide_the_topic_of_a_fleet() {
 
 #[test]
 fn the_consumer_of_a_copy_is_no_stuck_queue() {
-    let backlog =
-        Backlog { pending: 2, unacknowledged: 0, dead: 0, pulls: 0, waiting_ms: 61_000, state: QueueState::NoWorker };
+    let backlog = Backlog {
+        pending: 2,
+        unacknowledged: 0,
+        dead: 0,
+        pulls: 0,
+        waiting_ms: 61_000,
+        state: QueueState::NoWorker,
+        forward: None,
+    };
     let queue = Queue { stream: "readings".into(), consumer: "copy".into(), is_of_copy: true, backlog };
     assert_eq!(levels(&home(|survey| survey.queues.push((ACME, queue)))), []);
 }
@@ -257,8 +264,15 @@ fn a_broker_with_invented_tenants_has_no_more_turns_than_another() {
 
 #[test]
 fn no_tenant_cause_or_client_pushes_another_out_of_a_report() {
-    let backlog =
-        Backlog { pending: 2, unacknowledged: 1, dead: 0, pulls: 0, waiting_ms: 61_000, state: QueueState::NoWorker };
+    let backlog = Backlog {
+        pending: 2,
+        unacknowledged: 1,
+        dead: 0,
+        pulls: 0,
+        waiting_ms: 61_000,
+        state: QueueState::NoWorker,
+        forward: None,
+    };
     let mut facts = home(|survey| {
         for number in 0..100 {
             survey.queues.push((
@@ -282,7 +296,8 @@ fn no_tenant_cause_or_client_pushes_another_out_of_a_report() {
 #[test]
 fn the_name_of_a_stream_cannot_change_a_command_and_a_count_cannot_change_a_text() {
     let of = |state, pending| {
-        let backlog = Backlog { pending, unacknowledged: 1, dead: pending, pulls: 0, waiting_ms: 61_000, state };
+        let backlog =
+            Backlog { pending, unacknowledged: 1, dead: pending, pulls: 0, waiting_ms: 61_000, state, forward: None };
         let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), is_of_copy: false, backlog };
         let mut facts = home(|survey| survey.queues.push((ACME, queue)));
         facts.store.owners.get_mut(&ACME).unwrap().site = SiteName::parse("plant").ok();

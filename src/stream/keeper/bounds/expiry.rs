@@ -12,6 +12,7 @@ use crate::config::StreamConfig;
 use crate::keeper::gate::Admission;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::headers::raw_value;
+use crate::keeper::publishing::messages::DeletedBy;
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::answers::rewrite;
@@ -173,7 +174,7 @@ impl Keeper {
         let seconds = marker_seconds(&self.catalog.stream(stream)?.row.config);
         self.copies().note_expired(stream, entry)?;
         if seconds == 0 || !self.needs_marker(stream, entry)? {
-            return self.remove(stream, entry.seq).map(drop);
+            return self.remove_by(stream, entry.seq, DeletedBy::Retention).map(drop);
         }
 
         let ttl = duration_text(seconds);
@@ -190,7 +191,7 @@ impl Keeper {
 
         // The step must not miss the block of the marker after the removal.
         self.cache.block(stream, self.state(stream)?.last)?;
-        self.remove(stream, entry.seq)?;
+        self.remove_by(stream, entry.seq, DeletedBy::Retention)?;
         if has_room {
             self.append_expiring(&marker, Entry::default(), Some(Ttl::Seconds(seconds)))?;
         } else {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::config::{Retention, limit, read_json};
-use crate::keeper::publishing::messages::lower;
+use crate::keeper::publishing::messages::{DeletedBy, lower};
 use crate::keeper::reading::search::optional_filter;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::steps::job::Scope;
@@ -142,7 +142,7 @@ impl Keeper {
         let oldest = self.oldest_limited(stream)?;
         let Entry { seq, bytes, .. } = *oldest;
         if !self.is_schedule(stream, oldest)? {
-            return self.remove(stream, seq).map(drop);
+            return self.remove_by(stream, seq, DeletedBy::Retention).map(drop);
         }
         let spared = &mut self.catalog.stream_mut(stream)?.spared;
         spared.end = seq + 1;
@@ -169,7 +169,7 @@ impl Keeper {
                 None => false,
             };
             if is_surplus || (retention == Retention::Interest && !self.is_needed(stream, None, entry)?) {
-                self.remove(stream, entry.seq)?;
+                self.remove_by(stream, entry.seq, DeletedBy::Retention)?;
             }
         }
         self.state_mut(stream)?.unchecked = entry.map_or(0, |entry| entry.seq + 1);

@@ -12,7 +12,7 @@ use glocal_core::time::Time;
 
 use crate::Now;
 use crate::keeper::consuming::consumer::Consumer;
-use crate::keeper::{Keeper, Quota, Totals};
+use crate::keeper::{ForwardReport, Keeper, Quota, Totals};
 use crate::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 use crate::rows::Phase;
 
@@ -67,6 +67,8 @@ pub struct Backlog {
     pub waiting_ms: u64,
     /// Judgement of these figures.
     pub state: QueueState,
+    /// State of the forward that uses the consumer.
+    pub forward: Option<ForwardReport>,
 }
 
 /// Judgement of a consumer. Later ones need more attention.
@@ -105,8 +107,10 @@ impl Backlog {
     }
 
     /// Returns a key that sorts the most urgent consumer first.
-    pub const fn urgency(&self) -> Reverse<(bool, bool, u64, u64)> {
-        Reverse((self.state.is_stuck(), matches!(self.state, QueueState::GivingUp), self.messages(), self.dead))
+    pub const fn urgency(&self) -> Reverse<(bool, bool, bool, u64, u64)> {
+        let is_troubled_forward = matches!(&self.forward, Some(forward) if forward.needs_attention());
+        let is_giving_up = matches!(self.state, QueueState::GivingUp);
+        Reverse((is_troubled_forward, self.state.is_stuck(), is_giving_up, self.messages(), self.dead))
     }
 }
 
@@ -212,6 +216,7 @@ impl Consumer {
             pulls: self.waiting() as u64,
             waiting_ms: 0,
             state: self.state_at_rest(now, clock_ns),
+            forward: self.survey_forward(now, clock_ns),
         };
         if backlog.state == QueueState::Paused || backlog.messages() == 0 {
             self.surveyed = None;

@@ -119,6 +119,9 @@ impl Consumers<'_> {
                 }
                 None => done!(self.answer_earlier(delivery, ack_kind, is_fenced)?),
             };
+            if is_valid {
+                self.record_for_forward(delivery, ack_kind)?;
+            }
             // The reply subject now belongs to the pull, so it gets no confirmation.
             if is_valid && let AckKind::Next(request) = ack_kind {
                 self.pull(delivery.consumer, operation, request)?;
@@ -138,6 +141,19 @@ impl Consumers<'_> {
             self.send(Answer::no_responders(to, &operation.subject));
         }
         Ok(Progress::Done(()))
+    }
+
+    /// Records a valid acknowledgement for the survey of forwards.
+    fn record_for_forward(&mut self, delivery: Delivery, ack_kind: AckKind<'_>) -> Result<(), StepError> {
+        let Parts { catalog, cache, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(delivery.consumer)?;
+        match ack_kind {
+            AckKind::Done | AckKind::Next(_) => consumer.record_forwarded(delivery.seq, cache),
+            AckKind::Terminate { .. } => consumer.record_progress(),
+            AckKind::Retry { .. } => consumer.record_refusal(now),
+            AckKind::InProgress => {}
+        }
+        Ok(())
     }
 
     /// Changes the state of a message for its latest delivery.
@@ -171,7 +187,7 @@ impl Consumers<'_> {
                 self.advise(Event::Retried, id, seq, open)?;
             }
             AckKind::Terminate { reason } => {
-                if consumer.row.config.dead_letter().is_some() {
+                if consumer.row.config.dead_letter().is_some() || consumer.is_of_forward() {
                     let reason = if reason.is_empty() { b"terminated" } else { reason };
                     self.give_up(id, seq, open, reason)?;
                 } else {

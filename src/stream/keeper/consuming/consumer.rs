@@ -6,6 +6,7 @@ use std::sync::Arc;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
+use super::forward::Forwarding;
 use super::priority::Pin;
 use super::pull::Pulls;
 use crate::config::AckPolicy;
@@ -67,6 +68,8 @@ pub(in crate::keeper) struct Consumer {
     pub(in crate::keeper) gave_up_at: Option<Time>,
     /// Progress at the last survey, if that found a backlog.
     pub(in crate::keeper) surveyed: Option<Surveyed>,
+    /// Activity of its forward since the consumer was loaded.
+    pub(super) forwarding: Option<Box<Forwarding>>,
     /// True if the consumer has no rows, see [`crate::config::ConsumerConfig::is_transient`].
     pub(in crate::keeper) is_transient: bool,
 }
@@ -127,6 +130,7 @@ impl Consumer {
             letters: 0,
             gave_up_at: None,
             surveyed: None,
+            forwarding: None,
             is_transient: false,
         }
     }
@@ -272,6 +276,7 @@ impl Consumer {
         if self.phases.dead.len() > DEAD_MESSAGES_MAX
             && let Some(&oldest) = self.phases.dead.first()
         {
+            self.count_unlisted(oldest, cache);
             self.set(oldest, None, cache);
         }
     }
@@ -294,6 +299,7 @@ impl Consumer {
     /// Closes all open messages, and continues after the sequence `looked`.
     pub(in crate::keeper) fn restart(&mut self, looked: u64, pending: Pending, cache: &mut Cache) {
         self.chosen = Chosen::default();
+        self.forget_unlisted(cache);
         let count = self.open.len();
         if count > 0 {
             let rows = KeyRange::new(self.key(Kind::Open, 0), self.key(Kind::Open, u64::MAX));

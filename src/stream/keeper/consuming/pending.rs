@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use glocal_core::jetstream::ApiError;
 
 use super::host::{Consumers, Parts};
+use crate::keeper::publishing::messages::DeletedBy;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::state::catalog::Catalog;
 use crate::keeper::{ConsumerId, Owner, Progress, StepError, StreamId};
@@ -36,8 +37,8 @@ impl Consumers<'_> {
     }
 
     /// Takes a deleted message away from the consumers at which it is pending or open.
-    pub(in crate::keeper) fn withdraw(&mut self, stream: StreamId, entry: &Entry, is_schedule: bool) {
-        let Parts { catalog, cache, agenda, now, .. } = self.parts();
+    pub(in crate::keeper) fn withdraw(&mut self, stream: StreamId, entry: &Entry, is_schedule: bool, by: DeletedBy) {
+        let Parts { catalog, cache, agenda, clock, now, .. } = self.parts();
         let hasher = catalog.hasher();
         let routes = &catalog.routes;
         let matching = routes.matching(stream, &entry.subject, hasher, cache).map(|id| (id, true));
@@ -48,6 +49,9 @@ impl Consumers<'_> {
             cache.visit(2);
             if consumer.note_deleted(entry.seq, is_schedule, cache) {
                 agenda.wake(Owner::Consumer(id), now);
+            }
+            if by == DeletedBy::Retention {
+                consumer.count_missed(entry.seq, is_match, clock.ns, cache);
             }
             if is_match && entry.seq > consumer.position.looked {
                 consumer.remove_pending(cache);

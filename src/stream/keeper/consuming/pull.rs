@@ -98,7 +98,7 @@ impl Consumers<'_> {
         consumer: &str,
         operation: &Operation,
     ) -> Result<(), StepError> {
-        let Some(to) = operation.reply.clone() else { return Ok(()) };
+        let Some(to) = operation.reply.clone() else { return self.take_forward_note(stream, consumer, operation) };
         let refusal = match self.find_consumer(stream, consumer, &*operation.rights) {
             Ok(id) if check_api_level(operation).is_ok() => return self.pull(id, operation, &operation.payload),
             Ok(_) => Answer::status(to, StatusLine::ApiLevel.line()),

@@ -318,7 +318,13 @@ impl Copies<'_> {
             lives: Vec::new(),
             deletions: Deletions { confirmed: count_id, ..Deletions::default() },
         };
-        let row = ConsumerRow { config, created_ns: self.clock().ns, copy: Some(Box::new(copy)), letters_by: None };
+        let row = ConsumerRow {
+            config,
+            created_ns: self.clock().ns,
+            copy: Some(Box::new(copy)),
+            letters_by: None,
+            forward: None,
+        };
         let mut consumer = Consumer::new(id, row, asked.filters.to_vec(), self.now());
         consumer.restart(looked, new, self.cache_mut());
         self.put_consumer(consumer);

@@ -18,6 +18,15 @@ pub(in crate::keeper) const READ_AHEAD: u64 = 256;
 /// Lower bound for the size of a stored message. So a new message evicts at most one older message for each this many bytes.
 const BYTES_PER_TRIM: u64 = 30;
 
+/// Cause of a message's deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::keeper) enum DeletedBy {
+    /// A client has finished, replaced or deleted the message.
+    Client,
+    /// A limit of size, count or age. This is a loss for a forward that lacks the message.
+    Retention,
+}
+
 impl Keeper {
     pub(in crate::keeper) fn state(&self, stream: StreamId) -> Result<StateRow, ApiError> {
         Ok(self.catalog.stream(stream)?.state)
@@ -124,6 +133,16 @@ impl Keeper {
 
     /// Deletes a message, for all consumers too. Returns false if there is no such message.
     pub(in crate::keeper) fn remove(&mut self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
+        self.remove_by(stream, seq, DeletedBy::Client)
+    }
+
+    /// Works as [`Self::remove`], for any cause.
+    pub(in crate::keeper) fn remove_by(
+        &mut self,
+        stream: StreamId,
+        seq: u64,
+        by: DeletedBy,
+    ) -> Result<bool, StepError> {
         let mut state = self.state(stream)?;
         let Some(entry) = self.prepare_removal(stream, seq)? else { return Ok(false) };
         let is_schedule = self.is_schedule(stream, &entry)?;
@@ -160,7 +179,7 @@ impl Keeper {
             count.note_removed(stream, &entry);
         }
         self.unchoose(stream, Some(&entry));
-        self.consumers().withdraw(stream, &entry, is_schedule);
+        self.consumers().withdraw(stream, &entry, is_schedule, by);
         Ok(true)
     }
 

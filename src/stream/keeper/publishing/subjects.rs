@@ -6,6 +6,7 @@
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
+use super::messages::DeletedBy;
 use crate::config::literal;
 use crate::keeper::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
 use crate::key::{Key, Kind};
@@ -55,7 +56,8 @@ impl Keeper {
         let max = if entry.is_rollup { Some(1) } else { self.catalog.stream(stream)?.subject_limit() };
         // The message is added only when it fits. So the next step finds it again, and deletes more if necessary.
         if max.is_some_and(|max| row.messages >= max) {
-            self.remove_oldest(stream, &entry.subject, row)?;
+            let by = if entry.is_rollup { DeletedBy::Client } else { DeletedBy::Retention };
+            self.remove_oldest(stream, &entry.subject, row, by)?;
             return Ok(Progress::More);
         }
         let state = self.state_mut(stream)?;
@@ -69,9 +71,15 @@ impl Keeper {
     }
 
     /// Deletes the oldest message of a subject, or searches one block of the index for it.
-    fn remove_oldest(&mut self, stream: StreamId, subject: &str, mut row: SubjectRow) -> Result<(), StepError> {
+    fn remove_oldest(
+        &mut self,
+        stream: StreamId,
+        subject: &str,
+        mut row: SubjectRow,
+        by: DeletedBy,
+    ) -> Result<(), StepError> {
         if let Some(seq) = self.oldest_of(stream, subject)?.map(|entry| entry.seq) {
-            return self.remove(stream, seq).map(drop);
+            return self.remove_by(stream, seq, by).map(drop);
         }
         match self.entries(stream, row.from)?.last() {
             Some(last) if row.oldest().is_none() => row.from = last.seq + 1,

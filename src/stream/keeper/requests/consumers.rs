@@ -369,7 +369,7 @@ impl Keeper {
         let number =
             if is_transient { self.catalog.next_transient_number(stream) } else { self.catalog.next_number()? };
         let id = ConsumerId { stream, number };
-        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: None, letters_by: None };
+        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: None, letters_by: None, forward: None };
         let mut consumer = Consumer::new(id, row, filters, self.now);
         consumer.is_transient = is_transient;
         consumer.restart(looked, pending, &mut self.cache);
@@ -641,6 +641,7 @@ impl Keeper {
         let dead = NonZero::new(consumer.phases.dead.len());
         let more = json!({
             "num_dead": dead,
+            "glocal_forward": consumer.forward_info(),
             "priority_groups": consumer.groups_info(),
             "paused": remaining.map(|_| true),
             "pause_remaining": remaining,
