@@ -12,15 +12,24 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/recovery.sh"
 source "$REPO/run/lib/postgres.sh"
 # shellcheck source=run/lib/machine.sh
 source "$REPO/run/lib/machine.sh"
+# shellcheck source=tests/forward/failures.sh
+source "$REPO/tests/forward/failures.sh"
+# shellcheck source=tests/forward/guest.sh
+source "$REPO/tests/forward/guest.sh"
 
 usage() {
     cat <<'END'
 usage: run/tests/forward_sql_test.sh [--short | --only CASE[,CASE…]]
 
-Without options, it runs all cases (about 5 min), and needs root. As root on Debian, it installs PostgreSQL. --short runs only 'bytes'.
+Without options, it runs all cases (about 10 min), and needs root. As root on Debian, it installs PostgreSQL.
+--short runs the first four.
 
 Cases:
   bytes      awkward subjects, headers and payloads arrive unchanged; a crash of the database and a seek double nothing
+  failures   bad rows, a sick database, a wrong password and lost messages, and what 'status' says of each
+  schemas    search_path, row security, and the view of 0.9.0
+  transports a Unix socket, plain text, pinned certificates, another host name, and TLS 1.2
+  stalls     wraparound protection becomes critical after two minutes, and one bad payload does not
   mistakes   wrong options, files and logins; a self-signed certificate; a second database
   tables     tables that a user has made: narrow rights, constraints, partitions, wrong keys; other encodings; a pooler
   waits      a database that is read-only, locked, full, or without its synchronous standby
@@ -31,10 +40,10 @@ KEEP=1 keeps the logs.
 END
 }
 
-CASES=(bytes mistakes tables waits sites)
+CASES=(bytes failures schemas transports stalls mistakes tables waits sites)
 case ${1:-} in
     '') ;;
-    --short) CASES=(bytes) ;;
+    --short) CASES=(bytes failures schemas transports) ;;
     --only) IFS=, read -ra CASES <<<"${2:?"$1 needs a value"}" ;;
     -h | --help) usage && exit 0 ;;
     *) usage >&2 && exit 2 ;;
@@ -44,6 +53,7 @@ SMALL_DISK=$MESH_DIR/small
 end_all() {
     postgres_stop_pooler "$DB"
     postgres_stop "$DB" immediate
+    postgres_stop "$MESH_DIR/wrapped" immediate
     if mountpoint -q "$SMALL_DISK"; then umount --lazy "$SMALL_DISK"; fi
     end_hosts
 }
@@ -174,7 +184,7 @@ case_mistakes() {
     in_background forward lone forward --stream mistakes --to "$(url)" --database-ca "$DB/ca.pem" --database-password-file "$RUN/password"
     check 'it names the file of a wrong password' says 'content of --database-password-file'
     cat "$DB/password" >"$RUN/password"
-    check 'it reads the file again, and no mistake has left a consumer' eventually 60 has_rows 5
+    check 'it reads the file again, and takes the consumer that the mistakes have reserved' eventually 60 has_rows 5
     stop_subscribers
 
     must 'a second database exists' sql 'CREATE DATABASE second OWNER glocal'

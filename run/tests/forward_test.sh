@@ -20,7 +20,7 @@ usage: run/tests/forward_test.sh [--short | --only CASE[,CASE…]] [--rounds N]
 
 Without options, it runs all cases (about 6 min).
 
-  --short      the case 'faults', with one kill of the command, and 'losses'
+  --short      the case 'faults', with one kill of the command, 'subjects' and 'losses'
   --rounds N   how often 'faults' repeats each of its faults; 1
 
 Cases:
@@ -28,6 +28,8 @@ Cases:
   twins      two copies, of which one is killed
   crossing   filters, prefixes, headers and schedules; nothing comes back; a consumer is not taken from another purpose
   refusals   missing streams, a full stream, a service in place of a stream, a revocation, and messages that are too large
+  subjects   a subject that the receiver refuses stops no other, and a redrive sends it again
+  bulky      more refused messages than can stay pending: the forward waits, and keeps the order
   losses     deleted messages are counted once, and fail --until-empty; expiry and time to live cross; a filter of MQTT
   lives      the source's stream is made again, and restored
   loops      both directions, and a ring of three
@@ -43,12 +45,12 @@ FORWARD_BIN names another binary for the forwards than MESH_BIN. KEEP=1 keeps th
 END
 }
 
-CASES=(faults twins crossing refusals losses lives loops grant far cell consumers paced renewal rekey)
+CASES=(faults twins crossing refusals subjects bulky losses lives loops grant far cell consumers paced renewal rekey)
 FAULTS=(kill_forward cut_receiver cut_source drop_receiver drop_source kill_receiver kill_source stop_forward)
 ROUNDS=1
 while [ $# -gt 0 ]; do
     case $1 in
-        --short) CASES=(faults losses) FAULTS=(kill_forward) && export CHECK_BOUNDS=0 ;;
+        --short) CASES=(faults subjects losses) FAULTS=(kill_forward) && export CHECK_BOUNDS=0 ;;
         --only) IFS=, read -ra CASES <<<"${2:?"$1 needs a value"}" && shift ;;
         --rounds) ROUNDS=${2:?"$1 needs a value"} && shift ;;
         -h | --help) usage && exit 0 ;;
@@ -308,6 +310,35 @@ case_refusals() {
     must 'the receiver takes any size' api b STREAM.UPDATE.files '{"name": "files", "subjects": ["files.>"]}'
     must 'the source tries once more' on a stream redrive files
     check 'the largest payload of the fabric does not make it wait' ends_with '1 0 0 0 1' files
+}
+
+case_subjects() {
+    must 'the source has a stream' on a stream create mixed
+    must 'the receiver stores a part of it' on b stream create mixed --subject mixed.good
+    put a mixed.odd 1 3
+    put a mixed.good 4 6
+    put a mixed.odd 7 7
+    check 'the refused subject stops no other' ends_with '1 3 0 0 3' mixed
+    check 'its messages before a stored one are dead letters' shows '1 2 3' dead_sequences mixed
+    check 'the last one stays pending' grep '"undecided":1' "$RUN/events"
+    check 'status warns of them' eventually 30 warns_of 'Forward mixed/forward-b of acme has set'
+    must 'the receiver stores the rest' on b stream create mixed --subject 'mixed.>' --update
+    must 'one command sends them again' on a stream redrive mixed
+    check 'they cross' ends_with '0 4 0 0 0' mixed
+    check 'each is there once, in the order of its subject' shows "$(printf '%s\n' 4 5 6 1 2 3 7)" payloads b mixed
+}
+
+warns_of() { on a status --check | grep -F "$1"; }
+has_open() { [ "$(on a stream metrics --json | jq -s 'map(select(.stream == "bulky") | .open // 0) | add')" -gt "$1" ]; }
+
+case_bulky() {
+    must 'the source has a stream' on a stream create bulky
+    put a bulky.new 1 5000
+    start_forward bulky --from a --to b --stream bulky
+    check 'the forward looks for other subjects up to its limit' eventually 120 has_open 4096
+    must 'the receiver gets the stream' on b stream create bulky
+    check 'all arrive in order' equals a b bulky cat
+    stop_subscribers
 }
 
 # ── Lives of a stream ─────────────────────────────────────────────────────────

@@ -1,8 +1,9 @@
 //! `glocal forward`: its options, and the contexts and the terminal with which the crate `glocal-forward` runs.
 
+mod database;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -10,10 +11,10 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use glocal_client::{ConnectError, ConnectOptions, Denied, StreamError};
 use glocal_core::name::{RawFilter, TenantId};
-use glocal_forward::{DatabaseUrl, Forward, Host, Prefix, Problem, Receiver, Wording};
-use glocal_node::config::StreamStore;
+use glocal_forward::{Forward, Host, Prefix, Problem, Receiver};
 use serde_json::Value;
 
+use self::database::DatabaseArgs;
 use super::connect::{advised, may_follow_rekey};
 use super::context_store::{self, Store, saved_options};
 use super::failure::{hint_of, is_usage, with_hint};
@@ -32,10 +33,13 @@ Examples:
   glocal forward --to partner --stream orders --until-empty   ends when all messages have arrived
   glocal forward --stream readings --to postgresql://glocal@db.example/plant \\
     --database-ca ca.pem --database-password-file password   into the table glocal_messages
+  glocal forward --stream readings --to 'postgresql://glocal@/plant?host=/run/postgresql'
+                                                           the same, over a Unix socket
 
 The receiver needs a stream for the names. A message stays in your stream until the receiver has
-stored it. In a cut, or after a refusal, the command waits without a limit, and says for what. A
-message that is too large for the receiver becomes a dead letter: see 'glocal stream dead'.
+stored it. In an outage, the command waits without a limit, and says for what. A message that the
+receiver refuses while it stores others becomes a dead letter: 'glocal stream dead' lists it, and
+'glocal stream redrive' sends it again. 'glocal status' reports stalls, losses and dead letters.
 
 A database gets each message once, with the time of its first store. The command makes the table,
 and the view glocal_json. It waits while the database is away, full or read-only.
@@ -44,19 +48,10 @@ The command renews both certificates, and uses the proxy of each context. Two co
 once. The package has a service: systemctl enable --now glocal-forward@NAME
 
 Exit codes: 0 stopped or done, 1 the consumer, a context or a file cannot be used, 2 wrong usage.
-With --until-empty also 1 if it was interrupted, has given a message up, or may have missed one.";
+With --until-empty also 1 if it was interrupted, or if a message was refused or may be missed.";
 
 /// Shortest time between two questions to the controller while a broker refuses a certificate.
 const REKEY_PAUSE: Duration = Duration::from_secs(15);
-
-const FLAGS: Wording = Wording {
-    program: "forward",
-    url: "--to",
-    ca: "--database-ca",
-    password_file: "--database-password-file",
-    certificate: "--database-cert",
-    key_file: "--database-key",
-};
 
 /// Arguments of `glocal forward`.
 #[derive(Debug, clap::Args)]
@@ -99,18 +94,8 @@ pub(crate) struct Args {
     /// Prints the events as JSON on standard output: one object per line.
     #[arg(long)]
     json: bool,
-    /// CA of the database's certificate, or that certificate itself. A database needs it: the connection always has TLS.
-    #[arg(long, value_name = "FILE", help_heading = "Database")]
-    database_ca: Option<PathBuf>,
-    /// File whose first line is the role's password. It must not be open to everybody.
-    #[arg(long, value_name = "FILE", help_heading = "Database")]
-    database_password_file: Option<PathBuf>,
-    /// Certificate for a database that demands one.
-    #[arg(long, value_name = "FILE", help_heading = "Database", requires = "database_key")]
-    database_cert: Option<PathBuf>,
-    /// Key of that certificate.
-    #[arg(long, value_name = "FILE", help_heading = "Database", requires = "database_cert")]
-    database_key: Option<PathBuf>,
+    #[command(flatten)]
+    database: DatabaseArgs,
 }
 
 /// Value of `--to`.
@@ -171,7 +156,7 @@ impl Args {
     }
 
     fn tenant(&self, from: &str, context: Option<&str>) -> anyhow::Result<Receiver> {
-        if [&self.database_ca, &self.database_password_file, &self.database_cert].iter().any(|file| file.is_some()) {
+        if self.database.is_given() {
             return Err(usage("the receiver is no database", "write --to postgresql://ROLE@HOST:PORT/DATABASE"));
         }
         if self.from.is_none() && self.into.is_none() && context == Some(from) {
@@ -188,24 +173,10 @@ impl Args {
     }
 
     fn database(&self, url: &str) -> anyhow::Result<Receiver> {
-        let url = DatabaseUrl::parse_with(url, &FLAGS)
-            .map_err(|error| usage(format!("the URL of --to {error}"), "'glocal forward --help' has an example"))?;
         if self.into.is_some() || self.prefix.is_some() {
             return Err(usage("--into and --prefix are for a tenant", "a database gets the messages unchanged"));
         }
-        let ca = self.database_ca.clone().ok_or_else(|| {
-            let hint = "name the file with the CA of its certificate; for Debian's own server on this machine, that is \
-                        /etc/ssl/certs/ssl-cert-snakeoil.pem";
-            usage("a database needs --database-ca, because the connection always has TLS", hint)
-        })?;
-        let files = StreamStore {
-            url,
-            ca,
-            password_file: self.database_password_file.clone(),
-            client_certificate: self.database_cert.clone(),
-            client_key_file: self.database_key.clone(),
-        };
-        Ok(Receiver::Database(glocal_node::streams::database_with(files, &FLAGS)))
+        self.database.with_url(url).map(Receiver::Database)
     }
 }
 

@@ -6,7 +6,10 @@
 
 use std::time::SystemTime;
 
-use glocal_client::{AckPolicy, ConsumerConfig, ConsumerInfo, ErrorKind, Retention, StreamError, StreamInfo, Streams};
+use glocal_client::{
+    AckPolicy, Client, ConsumerConfig, ConsumerInfo, ErrorKind, Retention, StreamError, StreamInfo, Streams,
+};
+use glocal_core::jetstream::forward::ROOT_KEY;
 use glocal_core::jetstream::{SCHEDULES_SUFFIX, SYNC_KEY};
 use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::is_special;
@@ -15,11 +18,13 @@ use serde_json::Value;
 
 use crate::host::Problem;
 use crate::losses::Survey;
-use crate::queue::LEASE;
+use crate::queue::{ANSWER_WAIT, LEASE};
 use crate::route::{FabricTenant, Prefix};
 
-/// Key in the metadata of a consumer for a root of the receiver. Two fabrics may have tenants of the same name.
-const ROOT_KEY: &str = "forward_root";
+/// Description of a consumer whose forward has never opened its table. The URL may be wrong, so any forward may take it.
+const RESERVED: &str = "reserved for a forward that has not reached its database yet";
+/// Key in the metadata of a consumer for the schema of its table, as an identifier of SQL.
+const SCHEMA_KEY: &str = "forward_schema";
 /// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages. The number of the last
 /// delivery at that time follows it.
 const COUNTED_KEY: &str = "forward_counted";
@@ -44,6 +49,17 @@ pub(crate) struct Wanted {
     pub(crate) used_in: Option<SystemTime>,
     /// A filter that has the form of MQTT.
     pub(crate) mistaken: Option<String>,
+    /// Schema of the table, once that is open.
+    pub(crate) schema: Option<String>,
+}
+
+/// Earlier use of a consumer, which decides where a forward looks for its table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    /// True if a forward may have written a table for this consumer.
+    pub(crate) is_used: bool,
+    /// Schema of that table. It is unknown for a declared consumer, and for one of 0.9.0.
+    pub(crate) schema: Option<String>,
 }
 
 /// A consumer that is ready for use.
@@ -143,6 +159,33 @@ impl Wanted {
         format!("stream {}{site}", self.stream)
     }
 
+    /// Returns the earlier use of the consumer, which need not exist.
+    pub(crate) async fn history(&self, streams: &Streams) -> Result<History, StreamError> {
+        let info = match streams.consumer_info(&self.stream, &self.name).await {
+            Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => return Ok(History::default()),
+            result => result?,
+        };
+        let had_table = !is_declared(&info.config) && info.config.description != RESERVED;
+        let schema = info.config.metadata.get(SCHEMA_KEY).cloned();
+        Ok(History { is_used: had_table || info.delivered.consumer_seq > 0, schema })
+    }
+
+    /// Creates the consumer while the database cannot be opened, so that the store can report its backlog and its losses.
+    /// An existing one stays unchanged. Returns true if the consumer suits this forward.
+    pub(crate) async fn reserve(&self, streams: &Streams) -> Result<bool, Trouble> {
+        let stream = streams.stream_info(&self.stream).await?;
+        match streams.consumer_info(&self.stream, &self.name).await {
+            Ok(old) => Ok(old.config.description == RESERVED || self.difference(&old.config, &stream, None).is_none()),
+            Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
+                self.check_filters(&stream)?;
+                let config = self.new_config(&stream, None).description(RESERVED);
+                streams.create_consumer(&self.stream, &config).await.map_err(|error| self.trouble(error))?;
+                Ok(true)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Finds, makes or updates the consumer.
     pub(crate) async fn ensure(&mut self, streams: &Streams, to: To<'_>) -> Result<Consumer, Trouble> {
         let stream = streams.stream_info(&self.stream).await?;
@@ -151,8 +194,8 @@ impl Wanted {
         }
         let answer = match streams.consumer_info(&self.stream, &self.name).await {
             Ok(old) => match self.difference(&old.config, &stream, to) {
-                None => Ok(old),
-                Some(_) if self.may_update => {
+                None => Ok(self.record_schema(streams, old).await),
+                Some(_) if self.may_update || old.config.description == RESERVED => {
                     self.check_filters(&stream)?;
                     streams.update_consumer(&self.stream, &self.config(old.config, &stream, to)).await
                 }
@@ -165,9 +208,7 @@ impl Wanted {
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
                 self.check_filters(&stream)?;
                 self.check_new(streams, &stream, to).await?;
-                let config = self.config(ConsumerConfig::durable(&self.name), &stream, to);
-                let config = config.metadata(COUNTED_KEY, format!("{} 0", stream.state.first_seq.saturating_sub(1)));
-                streams.create_consumer(&self.stream, &config).await
+                streams.create_consumer(&self.stream, &self.new_config(&stream, to)).await
             }
             Err(error) => Err(error),
         };
@@ -181,6 +222,16 @@ impl Wanted {
         self.may_update = false;
         self.used_in = Some(stream.created);
         Ok(Consumer { info, stream })
+    }
+
+    /// Adds the table's schema to a consumer that lacks it. A client without that permission goes on without it.
+    async fn record_schema(&self, streams: &Streams, old: ConsumerInfo) -> ConsumerInfo {
+        let Some(schema) = &self.schema else { return old };
+        if is_declared(&old.config) || old.config.metadata.get(SCHEMA_KEY) == Some(schema) {
+            return old;
+        }
+        let config = old.config.clone().metadata(SCHEMA_KEY, schema);
+        streams.update_consumer(&self.stream, &config).await.unwrap_or(old)
     }
 
     /// Refuses a stream from which nothing could cross as the user expects.
@@ -239,6 +290,11 @@ impl Wanted {
         Err(Trouble::Lasting(Problem::new(cause, hint)))
     }
 
+    fn new_config(&self, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
+        let config = self.config(ConsumerConfig::durable(&self.name), stream, to);
+        config.metadata(COUNTED_KEY, format!("{} 0", stream.state.first_seq.saturating_sub(1)))
+    }
+
     /// Returns the settings of a forward, on top of `base`.
     fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
@@ -258,6 +314,9 @@ impl Wanted {
             // A delivery need not wait for the disk, because a forgotten one is repeated with the same id.
             .metadata(SYNC_KEY, "acks");
         config.max_deliver = None;
+        if let Some(schema) = &self.schema {
+            config = config.metadata(SCHEMA_KEY, schema);
+        }
         config
     }
 
@@ -310,6 +369,17 @@ impl Wanted {
         };
         Trouble::Lasting(Problem::new(format!("{}: {error}", self.title()), hint))
     }
+}
+
+/// Returns access to the store of the forward's stream.
+pub(crate) fn streams_at(client: &Client, site: Option<&str>) -> Result<Streams, StreamError> {
+    let streams = client.streams(ANSWER_WAIT).patient();
+    Ok(site.map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams))
+}
+
+/// Returns true if the store knows the consumer as that of a forward. Stores before 0.10.0 know none.
+pub(crate) fn is_tracked(info: &ConsumerInfo) -> bool {
+    info.json().get("glocal_forward").is_some()
 }
 
 /// Returns true for a consumer that no forward has made.

@@ -2,35 +2,44 @@
 //!
 //! One batch is in flight at a time, on another thread. Meanwhile this one acknowledges the previous batch, and the source pulls the next.
 //! So the batches grow with the load. If the table refuses a row, they are halved until that row is alone.
+//! [`crate::undecided`] then decides between the row and the database.
 
 mod failure;
 mod rows;
 mod table;
+mod view;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use glocal_core::jetstream::forward::Cause;
 use glocal_core::limits;
 use glocal_core::text::shell_word;
 use glocal_store::{Database, Session};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use self::failure::Failure;
-use self::table::{TABLE, Table};
-use crate::consumer::Consumer;
+use self::failure::{Failure, Scope};
+pub(crate) use self::table::table_in;
+use self::table::{Inserted, TABLE, Table};
+use crate::consumer::{Consumer, History};
 use crate::end::Pauses;
 use crate::host::Problem;
 use crate::log::{Log, Notice, Side, shortened};
-use crate::queue::{HOLD, Queue};
+use crate::queue::{HOLD, IDLE, Queue};
+use crate::undecided::Refused;
 
 /// Largest number of rows in one statement.
 const BATCH_ROWS_MAX: usize = limits::CLIENT_IN_FLIGHT_DEFAULT;
 /// Time without an answer after which the user is told.
 const SILENCE: Duration = Duration::from_secs(5);
+/// Lowest estimate for the duration of a retry. It limits the errors in the database's log to about 100 per second.
+const RETRY_COST_MIN: Duration = Duration::from_micros(2500);
+/// Distance into the future from which a row's time is wrong, so that no partition is expected for it.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 
 /// The side of a forward that inserts.
 pub(crate) struct Writer<'f> {
@@ -40,9 +49,14 @@ pub(crate) struct Writer<'f> {
     queue: &'f Queue,
     log: &'f Log<'f>,
     notice: Notice<'f>,
-    /// True once the table was ready. If it is missing later, a restore may be running, so it is not made again.
-    was_open: Cell<bool>,
-    opened: Notify,
+    history: RefCell<History>,
+    /// Signal that `history` is known.
+    begun: Notify,
+    /// Schema of the table, once that was ready. If it is missing later, a restore may be running, so it is not made again.
+    schema: RefCell<Option<String>>,
+    first_outcome: Notify,
+    /// Latest time of a row that the table has accepted, in nanoseconds.
+    newest_ns: Cell<u64>,
     /// True if this process has made the table, until the consumer is known.
     is_new: Cell<bool>,
 }
@@ -50,14 +64,15 @@ pub(crate) struct Writer<'f> {
 /// Insert of some messages of the queue.
 struct Insert {
     rows: usize,
-    /// Number of rows that the table did not have yet.
-    added: JoinHandle<Result<u64, Failure>>,
+    outcome: JoinHandle<Result<Inserted, Failure>>,
 }
 
 impl<'f> Writer<'f> {
     /// Checks the files of the connection, so that a wrong path ends the command.
     pub(crate) fn new(database: &Database, queue: &'f Queue, log: &'f Log<'f>) -> Result<Self, Problem> {
-        (database.tls)().map_err(Problem::plain)?;
+        if database.url.uses_tls() {
+            (database.tls)().map_err(Problem::plain)?;
+        }
         database.password().map_err(|error| Problem::of(&error))?;
         let place = database.url.place();
         Ok(Self {
@@ -66,8 +81,11 @@ impl<'f> Writer<'f> {
             place,
             queue,
             log,
-            was_open: Cell::new(false),
-            opened: Notify::new(),
+            history: RefCell::default(),
+            begun: Notify::new(),
+            schema: RefCell::default(),
+            first_outcome: Notify::new(),
+            newest_ns: Cell::new(0),
             is_new: Cell::new(false),
         })
     }
@@ -77,9 +95,20 @@ impl<'f> Writer<'f> {
         format!("the database {}", self.place)
     }
 
-    /// Waits until the table has been ready for the first time. Only one call returns.
-    pub(crate) async fn opened(&self) {
-        self.opened.notified().await;
+    /// Lets the writer look for its table.
+    pub(crate) fn begin(&self, history: History) {
+        self.history.replace(history);
+        self.begun.notify_one();
+    }
+
+    /// Returns the schema of the table, once that has been ready.
+    pub(crate) fn schema(&self) -> Option<String> {
+        self.schema.borrow().clone()
+    }
+
+    /// Waits for the first failure, or until the table is ready for the first time.
+    pub(crate) async fn first_outcome(&self) {
+        self.first_outcome.notified().await;
     }
 
     /// Warns if a new table gets a consumer that is under way, such as that of another database.
@@ -95,59 +124,80 @@ impl<'f> Writer<'f> {
     }
 
     pub(crate) async fn run(&self) -> Infallible {
+        self.begun.notified().await;
         let mut pauses = Pauses::default();
         loop {
             self.queue.abandon_after(HOLD);
-            let problem = match self.open().await {
+            let failure = match self.open().await {
                 Ok(table) => self.write_all(&Arc::new(table), &mut pauses).await,
-                Err(failure) => failure.into_problem(),
+                Err(failure) => failure,
             };
             self.queue.set_window(0);
-            self.waits(&problem);
+            // An insert from before this failure says nothing about the database after it.
+            self.queue.undecided.take();
+            self.waits(&failure);
             pauses.pause().await;
         }
     }
 
     async fn open(&self) -> Result<Table, Failure> {
-        let (session, is_first) = (Arc::clone(&self.session), !self.was_open.get());
+        let session = Arc::clone(&self.session);
         // Attempts at several silent hosts take long, and only repeat what the user knows.
         let tells_silence = !self.notice.is_waiting();
-        let table = self.answer(spawn_blocking(move || Table::open(session, is_first)), tells_silence).await?;
-        if is_first {
-            self.was_open.set(true);
-            self.is_new.set(table.is_new);
-            self.opened.notify_one();
-            // Each later wait begins with a failed insert, so only a commit ends it.
-            self.notice.ends();
+        if let Some(schema) = self.schema() {
+            return self.answer(spawn_blocking(move || Table::reopen(session, schema)), tells_silence).await;
         }
-        if let Some(cause) = &table.lacks_view {
-            self.log.warn(&shortened(cause));
+        let history = self.history.borrow().clone();
+        let table = self.answer(spawn_blocking(move || Table::open(session, &history)), tells_silence).await?;
+        self.schema.replace(Some(table.schema.clone()));
+        self.is_new.set(table.is_new);
+        self.first_outcome.notify_one();
+        // Each later wait begins with a failed insert, so a successful open does not end it.
+        self.end_wait();
+        for warning in &table.warnings {
+            self.log.warn(warning);
         }
         Ok(table)
     }
 
-    /// Inserts batches until one fails for another reason than its rows. Its messages stay in the queue.
-    async fn write_all(&self, table: &Arc<Table>, pauses: &mut Pauses) -> Problem {
+    /// Inserts batches until the database itself fails. The messages of that batch stay in the queue.
+    async fn write_all(&self, table: &Arc<Table>, pauses: &mut Pauses) -> Failure {
         self.queue.set_window(BATCH_ROWS_MAX);
         let mut rows_max = BATCH_ROWS_MAX;
         let mut next = None;
+        // Estimated duration of a retry. It grows gradually, so that one slow statement does not delay its row for minutes.
+        let mut cost = RETRY_COST_MIN;
         loop {
-            let Some(Insert { rows, added }) = next.take().or_else(|| self.insert(table, 0, rows_max)) else {
-                self.queue.added().await;
+            let began = Instant::now();
+            self.queue.undecided.borrow_mut().forget_overdue(began);
+            let Some(Insert { rows, outcome }) = next.take().or_else(|| self.insert(table, 0, rows_max)) else {
+                self.await_messages().await;
                 continue;
             };
-            match self.answer(added, true).await {
-                Ok(added) => {
-                    self.notice.ends();
+            match self.answer(outcome, true).await {
+                Ok(inserted) => {
                     pauses.reset();
                     rows_max = (2 * rows_max).min(BATCH_ROWS_MAX);
                     next = self.insert(table, rows, rows_max);
-                    self.acknowledge(rows, added).await;
+                    self.acknowledge(rows, inserted).await;
                 }
-                Err(Failure::Row(_)) if rows > 1 => rows_max = rows / 2,
-                Err(Failure::Row(cause)) => self.give_up_first(&cause).await,
-                Err(Failure::Database(problem)) => return problem,
+                Err(failure) if failure.scope == Scope::Database => return failure,
+                Err(_) if rows > 1 => rows_max = rows / 2,
+                Err(failure) => {
+                    cost = began.elapsed().clamp(RETRY_COST_MIN, 2 * cost);
+                    self.refuse_first(&failure, cost).await;
+                }
             }
+        }
+    }
+
+    /// Waits for the source. A wait for the database ends if its messages do not return.
+    async fn await_messages(&self) {
+        if self.log.note().is_none() {
+            return self.queue.added().await;
+        }
+        if timeout(IDLE, self.queue.added()).await.is_err() {
+            self.end_wait();
         }
     }
 
@@ -155,37 +205,76 @@ impl<'f> Writer<'f> {
     fn insert(&self, table: &Arc<Table>, first: usize, rows_max: usize) -> Option<Insert> {
         let batch = Some(self.queue.batch(first, rows_max)).filter(|batch| !batch.is_empty())?;
         let table = Arc::clone(table);
-        Some(Insert { rows: batch.len(), added: spawn_blocking(move || table.insert(&batch)) })
+        Some(Insert { rows: batch.len(), outcome: spawn_blocking(move || table.insert(&batch)) })
     }
 
     /// Waits for the database, and with `tells_silence` tells the user if that lasts.
     async fn answer<T>(&self, mut work: JoinHandle<Result<T, Failure>>, tells_silence: bool) -> Result<T, Failure> {
         loop {
             match timeout(SILENCE, &mut work).await {
-                Ok(result) => return result.map_err(|error| Failure::Database(Problem::of(&error)))?,
+                Ok(result) => {
+                    return result.map_err(|error| Failure::of_database(Cause::Unreachable, Problem::of(&error)))?;
+                }
                 Err(_) if !tells_silence => {}
-                Err(_) => self.waits(&Problem::new(
-                    "it does not answer",
-                    "check the link; pg_stat_activity shows a wait for a lock, the disk or a synchronous standby",
+                Err(_) => self.waits(&Failure::of_database(
+                    Cause::Unreachable,
+                    Problem::new(
+                        "it does not answer",
+                        "check the link; pg_stat_activity shows a wait for a lock, the disk or a synchronous standby",
+                    ),
                 )),
             }
         }
     }
 
-    /// Finishes the first messages of the queue. The table had all but `added` of them before.
-    async fn acknowledge(&self, rows: usize, added: u64) {
+    /// Finishes the first messages of the queue.
+    async fn acknowledge(&self, rows: usize, Inserted { added, newest_ns }: Inserted) {
+        self.queue.undecided.borrow_mut().record_write(added > 0, Instant::now());
+        self.newest_ns.set(self.newest_ns.get().max(newest_ns));
         for (position, entry) in (0..rows as u64).zip(std::iter::from_fn(|| self.queue.remove(0))) {
             self.log.forwarded(position >= added);
+            self.queue.decide(&entry.lease);
             entry.lease.finish().await;
         }
+        self.end_wait();
     }
 
-    async fn give_up_first(&self, cause: &str) {
+    /// Sets the first message aside if it is at fault, and otherwise returns it to its stream.
+    async fn refuse_first(&self, failure: &Failure, cost: Duration) {
         let Some(entry) = self.queue.remove(0) else { return };
-        entry.lease.give_up(&shortened(&format!("the table refuses it: {cause}")), self.log).await;
+        let refused = Refused { sqlstate: failure.note.sqlstate, cost, ..entry.refused() };
+        let time_ns = entry.lease.pulled.origin().map_or(0, |origin| origin.time_ns);
+        let awaits_partition = failure.scope == Scope::Partition && self.is_current(time_ns);
+        let is_at_fault = !awaits_partition && self.queue.undecided.borrow().blames(&refused);
+        if is_at_fault {
+            entry.lease.give_up(&shortened(&format!("the table refuses it: {}", failure.problem)), self.log).await;
+            self.queue.decide(&entry.lease);
+            return self.end_wait();
+        }
+        let delay = self.queue.undecided.borrow_mut().defer(&refused, Instant::now());
+        self.log.set_note(Some(failure.note));
+        self.notice.waits(&format!("{} refuses rows, which stay pending", self.title()), &failure.problem);
+        entry.lease.retry(delay).await;
     }
 
-    fn waits(&self, problem: &Problem) {
-        self.notice.waits(&format!("{} cannot be written", self.title()), problem);
+    /// Returns true if a row's time may be the present. Late rows that fit an older partition do not show it to be odd.
+    fn is_current(&self, time_ns: u64) -> bool {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_nanos(time_ns);
+        time_ns > self.newest_ns.get() && time < SystemTime::now() + CLOCK_SKEW_MAX
+    }
+
+    fn waits(&self, failure: &Failure) {
+        if self.log.note().is_none() {
+            self.first_outcome.notify_one();
+        }
+        self.log.set_note(Some(failure.note));
+        self.notice.waits(&format!("{} cannot be written", self.title()), &failure.problem);
+    }
+
+    fn end_wait(&self) {
+        if self.queue.undecided.borrow().is_empty() {
+            self.log.set_note(None);
+            self.notice.ends();
+        }
     }
 }

@@ -82,10 +82,14 @@ impl<'l> End<'l> {
         Ok(())
     }
 
+    /// Returns the present connection, if there is one.
+    pub(crate) fn connected(&self) -> Option<Client> {
+        self.client.borrow().clone().filter(Client::is_connected)
+    }
+
     /// Returns the present connection, or waits for a new one.
     pub(crate) async fn client(&self) -> Client {
-        let present = self.client.borrow().clone();
-        if let Some(client) = present.filter(Client::is_connected) {
+        if let Some(client) = self.connected() {
             return client;
         }
         let mut pauses = Pauses::default();

@@ -12,6 +12,8 @@
 //! | `consumer`, `source` | the durable consumer, and its pulls |
 //! | `repeats`, `losses` | the order after a break, and the count of deleted messages |
 //! | `queue` | messages that are pulled and not confirmed |
+//! | `undecided` | refused messages, until it is clear who is at fault |
+//! | `notes` | the cause of a wait, for the stream's store |
 //! | `route`, `life` | the form in which a message reaches a tenant |
 //! | `target`, `refusal` | publishes at a tenant |
 //! | `database` | inserts into PostgreSQL |
@@ -24,25 +26,28 @@ mod host;
 mod life;
 mod log;
 mod losses;
+mod notes;
 mod queue;
 mod refusal;
 mod repeats;
 mod route;
 mod source;
 mod target;
+mod undecided;
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::time::Duration;
 
 use glocal_core::name::{RawFilter, TenantId};
-pub use glocal_store::{Database, DatabaseUrl, Wording};
+pub use glocal_store::{Database, GuestUrl, Wording};
 
 use self::consumer::Wanted;
 use self::database::Writer;
 use self::end::End;
 pub use self::host::{Host, Problem};
 use self::log::Log;
+use self::notes::Notes;
 use self::queue::Queue;
 use self::route::Route;
 pub use self::route::{Prefix, filter};
@@ -120,21 +125,24 @@ impl Forward {
         from.keep_renewed()?;
         let route = self.route();
         let wanted = self.wanted(&route, destination, log.warn_of_topics(&self.filters));
-        let mut source = Source::new(&from, destination, &route, wanted, &queue, &log);
+        let notes = Notes::new(&from, &wanted, &log);
+        let mut source = Source::new(&from, destination, &route, wanted, &queue, &notes, &log);
 
         let is_finished = tokio::select! {
             result = source.run(self.until_empty) => result.map(|()| true),
             () = stop => Ok(false),
             never = &mut sending => match never {},
+            never = notes.run() => match never {},
             never = log.show_progress() => match never {},
         };
         tokio::select! {
             _ = tokio::time::timeout(FAREWELL, queue.emptied()) => {}
             never = &mut sending => match never {},
         }
+        let _ = tokio::time::timeout(FAREWELL, notes.refresh()).await;
         tokio::join!(from.leave(FAREWELL), destination.leave(FAREWELL));
         let is_finished = is_finished?;
-        log.stopped(queue.len());
+        log.stopped(queue.len(), queue.undecided.borrow().len());
         Ok(!self.until_empty || (is_finished && !log.has_losses()))
     }
 
@@ -164,6 +172,7 @@ impl Forward {
             is_named: self.consumer.is_some(),
             prefix: route.prefix.clone(),
             used_in: None,
+            schema: None,
             mistaken,
             filters: route.filters.iter().map(|filter| filter.as_str().to_owned()).collect(),
             purpose,

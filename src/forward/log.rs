@@ -6,9 +6,11 @@ use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use glocal_core::jetstream::forward::Note;
 use glocal_core::name::RawFilter;
 use glocal_wire::mqtt::names::topic_warning;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::host::{Host, Problem};
@@ -34,8 +36,13 @@ pub(crate) enum Side {
 /// Counters and output of the command.
 pub(crate) struct Log<'h> {
     pub(crate) host: &'h dyn Host,
-    /// True if the consumer has no subject for dead letters, so that a message which is given up only stays in its log.
+    /// True if the consumer has no subject for dead letters, so that a message which is given up stays in its log.
     lacks_letters: Cell<bool>,
+    /// Reason for the current wait, for the store.
+    note: Cell<Option<Note>>,
+    note_changed: Notify,
+    /// Number of refused messages that were still pending at the end.
+    undecided: Cell<u64>,
     forwarded: Cell<u64>,
     duplicates: Cell<u64>,
     skipped: Cell<u64>,
@@ -71,6 +78,9 @@ impl<'h> Log<'h> {
         Self {
             host,
             lacks_letters: Cell::default(),
+            note: Cell::default(),
+            note_changed: Notify::new(),
+            undecided: Cell::default(),
             forwarded: Cell::default(),
             duplicates: Cell::default(),
             skipped: Cell::default(),
@@ -87,6 +97,20 @@ impl<'h> Log<'h> {
 
     pub(crate) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
         Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
+    }
+
+    pub(crate) const fn note(&self) -> Option<Note> {
+        self.note.get()
+    }
+
+    pub(crate) fn set_note(&self, note: Option<Note>) {
+        if self.note.replace(note) != note {
+            self.note_changed.notify_one();
+        }
+    }
+
+    pub(crate) async fn note_changed(&self) {
+        self.note_changed.notified().await;
     }
 
     /// Warns of filters that look like those of MQTT. They are valid, but match nothing that a device has published. Returns the first.
@@ -138,20 +162,29 @@ impl<'h> Log<'h> {
 
     /// Returns true if a message has not reached the receiver, or may not have.
     pub(crate) fn has_losses(&self) -> bool {
-        self.dead.get() + self.missed.get() + self.maybe_missed.get() > 0
+        self.dead.get() + self.undecided.get() + self.missed.get() + self.maybe_missed.get() > 0
     }
 
     fn losses(&self) -> Vec<String> {
-        let counts = [(self.missed.get(), "missed"), (self.maybe_missed.get(), "maybe missed")];
+        let counts = [
+            (self.missed.get(), "missed"),
+            (self.maybe_missed.get(), "maybe missed"),
+            (self.undecided.get(), "refused and still pending"),
+        ];
         counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}")).collect()
     }
 
     /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.
-    pub(crate) fn started(&self, stream: &str, consumer: &str, receiver: &str, backlog: u64) {
+    pub(crate) fn started(&self, stream: &str, consumer: &str, receiver: &str, table: Option<&str>, backlog: u64) {
         self.backlog.set(backlog);
         let waiting = counted(backlog, "message");
-        let line = format!("forwarding {stream} to {receiver}; the consumer {consumer} has {waiting} to send");
-        self.emit("note", &line, json!({ "event": "started", "consumer": consumer, "backlog": backlog }));
+        let into = table.map(|table| format!(", table {table}")).unwrap_or_default();
+        let line = format!("forwarding {stream} to {receiver}{into}; the consumer {consumer} has {waiting} to send");
+        self.emit(
+            "note",
+            &line,
+            json!({ "event": "started", "consumer": consumer, "table": table, "backlog": backlog }),
+        );
     }
 
     pub(crate) fn set_lacks_letters(&self, lacks_letters: bool) {
@@ -197,10 +230,15 @@ impl<'h> Log<'h> {
         }
     }
 
-    /// Tells the counters at the end. `unconfirmed` messages were delivered, and wait for the next start.
-    pub(crate) fn stopped(&self, unconfirmed: usize) {
-        self.backlog.set(self.backlog.get() + unconfirmed as u64);
-        self.emit("note", &self.summary(), self.counters("stopped"));
+    /// Tells the counters at the end. `unconfirmed` and `undecided` messages were delivered, and wait for the next start.
+    pub(crate) fn stopped(&self, unconfirmed: usize, undecided: usize) {
+        self.undecided.set(undecided as u64);
+        self.backlog.set(self.backlog.get() + (unconfirmed + undecided) as u64);
+        let mut event = self.counters("stopped");
+        if let Some(members) = event.as_object_mut() {
+            members.insert("undecided".to_owned(), undecided.into());
+        }
+        self.emit("note", &self.summary(), event);
     }
 
     fn summary(&self) -> String {

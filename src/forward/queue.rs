@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use glocal_client::{Acknowledgement, Class, Client, Publish, Pulled};
 use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::sync::Notify;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::life::Life;
 use crate::log::Log;
+use crate::undecided::{Refused, Undecided};
 
 /// Length of a lease. If the command is killed, its next run waits this long.
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
@@ -27,6 +29,8 @@ pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner may have
 /// deleted them, or another running forward may have sent them.
 pub(crate) const HOLD: Duration = Duration::from_secs(30);
+/// Time without any message after which a forward no longer waits for its receiver. Leased messages return sooner.
+pub(crate) const IDLE: Duration = Duration::from_secs(15);
 /// Number of confirmed messages that are remembered: more than can have an acknowledgement on its way.
 const REMEMBERED: usize = 4 * CLIENT_IN_FLIGHT_DEFAULT;
 
@@ -62,6 +66,8 @@ pub(crate) struct Queue {
     confirmed: RefCell<BTreeSet<(u64, u64)>>,
     /// Sequences of the messages that were dropped unsent, until the source takes them.
     abandoned: RefCell<Vec<u64>>,
+    /// Messages that have left the queue after a refusal, and that their stream will deliver again.
+    pub(crate) undecided: RefCell<Undecided>,
     added: Notify,
     freed: Notify,
 }
@@ -69,8 +75,17 @@ pub(crate) struct Queue {
 impl Lease {
     /// Acknowledges the message, and does not wait for the commit.
     pub(crate) async fn finish(&self) {
+        self.answer(Bytes::from_static(b"+ACK")).await;
+    }
+
+    /// Returns the message to its stream, which delivers it again after the delay.
+    pub(crate) async fn retry(&self, delay: Duration) {
+        self.answer(format!("-NAK {}ms", delay.as_millis()).into()).await;
+    }
+
+    async fn answer(&self, body: Bytes) {
         let subject = self.pulled.message.reply().unwrap_or_default();
-        let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, "+ACK") };
+        let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, body) };
         if self.client.publish_with(publish).await.is_err() {
             // Otherwise each further acknowledgement would wait as long. The source connects again.
             self.client.close().await;
@@ -93,6 +108,12 @@ impl Lease {
 }
 
 impl Entry {
+    /// Returns the message as one that was refused without a SQLSTATE.
+    pub(crate) fn refused(&self) -> Refused<'_> {
+        let Pulled { message, seq, .. } = &self.lease.pulled;
+        Refused { subject: message.subject(), seq: *seq, bytes: self.bytes, ..Refused::default() }
+    }
+
     fn age_ms(&self) -> u64 {
         self.lease.age_ms.saturating_add(u64::try_from(self.pulled_at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
@@ -212,6 +233,18 @@ impl Queue {
         Some(entry)
     }
 
+    /// Inspects the message at a position together with the undecided ones. Returns false if either is missing.
+    pub(crate) fn test_undecided(&self, index: usize, test: impl FnOnce(&Undecided, Refused<'_>) -> bool) -> bool {
+        let undecided = self.undecided.borrow();
+        !undecided.is_empty() && self.entries.borrow().get(index).is_some_and(|entry| test(&undecided, entry.refused()))
+    }
+
+    /// Records that a message was stored or given up. Returns true if it was undecided.
+    pub(crate) fn decide(&self, lease: &Lease) -> bool {
+        let mut undecided = self.undecided.borrow_mut();
+        !undecided.is_empty() && undecided.remove(lease.pulled.message.subject(), lease.pulled.seq)
+    }
+
     pub(crate) fn note_confirmed(&self, lease: &Lease) {
         let mut confirmed = self.confirmed.borrow_mut();
         confirmed.insert(lease.key());
@@ -234,11 +267,16 @@ impl Queue {
     pub(crate) fn abandon_after(&self, patience: Duration) {
         let has_expired = self.entries.borrow().iter().any(|entry| entry.lease.life.is_over(entry.age_ms()));
         if has_expired || self.age().is_some_and(|age| age > patience) {
-            self.abandoned.borrow_mut().extend(self.entries.take().into_iter().map(|entry| entry.lease.pulled.seq));
-            self.bytes.set(0);
-            self.has_gap.set(true);
-            self.freed.notify_one();
+            self.abandon();
         }
+    }
+
+    /// Drops all queued messages. The source then begins again with the oldest unacknowledged one. None may be in flight.
+    pub(crate) fn abandon(&self) {
+        self.abandoned.borrow_mut().extend(self.entries.take().into_iter().map(|entry| entry.lease.pulled.seq));
+        self.bytes.set(0);
+        self.has_gap.set(true);
+        self.freed.notify_one();
     }
 
     fn age(&self) -> Option<Duration> {

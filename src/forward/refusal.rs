@@ -1,8 +1,9 @@
-//! Classifies the errors with which the receiver of `glocal forward` refuses a message. Only a fault of the message itself makes a
-//! dead letter. Every other error counts as temporary.
+//! Classifies the errors with which the receiver of `glocal forward` refuses a message. A fault of the message itself makes a
+//! dead letter at once. A refusal that may concern only its subject leaves it undecided. Every other error counts as temporary.
 
 use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, StreamError};
 use glocal_core::deny::Deny;
+use glocal_core::jetstream::forward::Cause;
 
 use crate::host::{Host, Problem};
 use crate::log::shortened;
@@ -10,6 +11,10 @@ use crate::log::shortened;
 /// Refusals that no change of rules, grants or quotas ends.
 const FAULTS: [Deny; 4] =
     [Deny::PayloadTooLarge, Deny::HeadersTooLarge, Deny::MalformedName, Deny::CompositeDestination];
+
+/// Refusals by rules and grants, which may allow other subjects.
+const OF_SUBJECT: [Deny; 6] =
+    [Deny::DenyList, Deny::NotInAllowList, Deny::CrossTenant, Deny::OutsideTenant, Deny::FlatName, Deny::SharedClass];
 
 const NO_STREAM: &str =
     "the receiver needs a stream that stores this name, and its home must be up; --prefix changes the name";
@@ -34,11 +39,14 @@ pub(crate) fn fault(error: &StreamError) -> Option<String> {
     is_fault.then(|| shortened(&format!("the receiver cannot take it{limit}: {error}")))
 }
 
-/// Returns the cause of a wait, with the next step.
-pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> Problem {
+/// Returns the cause of a wait, with the next step. With [`Cause::Refused`], the receiver may store other subjects.
+pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> (Cause, Problem) {
     let (cause, hint) = match error {
         StreamError::Request(RequestError::NoResponders(_)) => match client.take_cut_of_last_request() {
-            Some(cut) => (cut.cause(), "the receiver's operator finds the cause with 'glocal edges'".to_owned()),
+            Some(cut) => {
+                let hint = "the receiver's operator finds the cause with 'glocal edges'";
+                return (Cause::Unreachable, Problem::new(cut.cause(), hint));
+            }
             None => ("no stream answers".to_owned(), NO_STREAM.to_owned()),
         },
         StreamError::Request(RequestError::Timeout) => ("no confirmation in time".to_owned(), NO_STREAM.to_owned()),
@@ -48,7 +56,31 @@ pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &Str
         }
         _ => (error.to_string(), after_refusal(error).to_owned()),
     };
-    Problem::new(cause, hint)
+    (kind_of(error), Problem::new(cause, hint))
+}
+
+fn kind_of(error: &StreamError) -> Cause {
+    let temporary = [
+        ErrorKind::StreamFull,
+        ErrorKind::ResourceLimits,
+        ErrorKind::NoStorage,
+        ErrorKind::NoMemory,
+        ErrorKind::Unavailable,
+    ];
+    match error {
+        StreamError::Request(RequestError::NoResponders(_)) | StreamError::Malformed => Cause::Refused,
+        StreamError::Request(RequestError::Denied(denied))
+            if OF_SUBJECT.iter().any(|reason| reason.code() == denied.code) =>
+        {
+            Cause::Refused
+        }
+        StreamError::Request(RequestError::Denied(denied)) if denied.code == Deny::Unreachable.code() => {
+            Cause::Unreachable
+        }
+        _ if error.is_outage() => Cause::Unreachable,
+        _ if error.kind().is_some_and(|kind| !temporary.contains(&kind)) => Cause::Refused,
+        _ => Cause::Unwritable,
+    }
 }
 
 fn after_denial(host: &dyn Host, subject: &str, denied: &Denied) -> String {

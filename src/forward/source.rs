@@ -4,16 +4,17 @@ use std::time::{Duration, SystemTime};
 
 use glocal_client::{Client, Event, Pulled, RequestError, StreamError, Streams};
 use tokio::sync::broadcast;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::consumer::{Consumer, Trouble, Wanted};
-use crate::database::Writer;
+use crate::consumer::{Consumer, Trouble, Wanted, streams_at};
+use crate::database::{Writer, table_in};
 use crate::end::{End, Pauses};
 use crate::host::{Host, Problem};
 use crate::life::Life;
 use crate::log::{Log, Notice, Side};
 use crate::losses::{Losses, Lost};
-use crate::queue::{ANSWER_WAIT, Lease, PULL_WAIT, Queue};
+use crate::notes::Notes;
+use crate::queue::{LEASE, Lease, PULL_WAIT, Queue};
 use crate::repeats::{Repeats, Step};
 use crate::route::{FabricTenant, Original, Route, Stays};
 
@@ -46,6 +47,7 @@ pub(crate) struct Source<'f> {
     route: &'f Route,
     wanted: Wanted,
     queue: &'f Queue,
+    notes: &'f Notes<'f>,
     log: &'f Log<'f>,
     notice: Notice<'f>,
     pauses: Pauses,
@@ -109,6 +111,7 @@ impl<'f> Source<'f> {
         route: &'f Route,
         wanted: Wanted,
         queue: &'f Queue,
+        notes: &'f Notes<'f>,
         log: &'f Log<'f>,
     ) -> Self {
         let notice = log.notice(Side::Source, format!("{} can be read", wanted.title()));
@@ -118,6 +121,7 @@ impl<'f> Source<'f> {
             route,
             wanted,
             queue,
+            notes,
             log,
             notice,
             pauses: Pauses::default(),
@@ -128,12 +132,8 @@ impl<'f> Source<'f> {
         }
     }
 
-    /// Returns only after a mistake of the user, or with `until_empty` when all messages are acknowledged.
+    /// Returns only after a mistake of the user, or with `until_empty` when no further message can be forwarded.
     pub(crate) async fn run(&mut self, until_empty: bool) -> Result<(), Problem> {
-        // A mistake in the URL must not leave a consumer for a database that does not exist.
-        if let Destination::Table(writer) = self.to {
-            writer.opened().await;
-        }
         loop {
             let client = self.from.client().await;
             match self.attempt(&client, until_empty).await {
@@ -156,17 +156,21 @@ impl<'f> Source<'f> {
 
     /// Prepares the consumer for a run.
     async fn begin(&mut self, client: &Client) -> Result<Run, Trouble> {
-        let streams = client.streams(ANSWER_WAIT).patient();
-        let streams = self.wanted.site.as_ref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
+        let streams = streams_at(client, self.wanted.site.as_deref())?;
+        let table = match self.to {
+            Destination::Table(writer) => Some(self.await_table(writer, client, &streams).await?),
+            Destination::Tenant(_) => None,
+        };
         self.queue.emptied().await;
         let to = self.to.tenant();
         let consumer = self.wanted.ensure(&streams, to.as_ref()).await?;
+        self.notes.send(client).await;
         let info = &consumer.info;
         self.log.set_lacks_letters(info.config.dead_letter_subject().is_none());
         if self.announced.replace(info.created) != Some(info.created) {
             self.notice.ends();
             let backlog = info.num_pending + info.num_ack_pending;
-            self.log.started(&self.wanted.title(), &info.name, &self.to.title(), backlog);
+            self.log.started(&self.wanted.title(), &info.name, &self.to.title(), table.as_deref(), backlog);
             let max_payload = u64::from(client.whoami().max_payload);
             self.log.note_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
             self.losses = Losses::new(consumer.is_filtered());
@@ -194,6 +198,29 @@ impl<'f> Source<'f> {
             shows_losses: consumer.shows_losses(),
             surveyed,
         })
+    }
+
+    /// Waits until the table has been open once, and returns its name.
+    async fn await_table(
+        &mut self,
+        writer: &Writer<'_>,
+        client: &Client,
+        streams: &Streams,
+    ) -> Result<String, Trouble> {
+        if writer.schema().is_none() {
+            writer.begin(self.wanted.history(streams).await?);
+        }
+        loop {
+            if let Some(schema) = writer.schema() {
+                let name = table_in(&schema);
+                self.wanted.schema = Some(schema);
+                return Ok(name);
+            }
+            if self.log.note().is_some() && self.wanted.reserve(streams).await? {
+                self.notes.send(client).await;
+            }
+            let _ = timeout(SURVEY, writer.first_outcome()).await;
+        }
     }
 
     /// Reads the state of the stream and the consumer, and counts what the stream has deleted.
@@ -347,14 +374,17 @@ impl<'f> Source<'f> {
         lease.finish().await;
     }
 
-    /// Returns true if the consumer has finished all its messages.
+    /// Returns true if the consumer has finished all its messages, except refused ones that nothing can decide.
     async fn is_done(&mut self, run: &mut Run) -> Result<bool, StreamError> {
-        if !self.queue.is_empty() {
+        if !self.queue.is_empty() || self.queue.undecided.borrow().can_decide() {
             return Ok(false);
         }
         let consumer = self.survey(run).await?;
         consumer.note_counted(&run.streams, self.losses.position()).await;
-        Ok(consumer.info.num_pending == 0 && consumer.info.num_ack_pending == 0)
+        let undecided = self.queue.undecided.borrow();
+        // Undecided messages can fill the consumer's `max_ack_pending`, and then no later one is delivered.
+        let is_blocked = !undecided.is_empty() && undecided.unchanged_for(Instant::now()) > LEASE;
+        Ok((consumer.info.num_pending == 0 || is_blocked) && consumer.info.num_ack_pending <= undecided.len() as u64)
     }
 }
 

@@ -4,17 +4,21 @@
 //! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each confirmation, as in
 //! the slow start of TCP. So a receiver that refuses gets one message for each attempt, and a slow link gets little at first.
 
+mod bypass;
+
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use glocal_client::{Client, ErrorKind, RequestError, Stored, Storing, StreamError, Streams};
+use glocal_core::jetstream::forward::Cause;
 use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::bypass::Bypass;
 use crate::end::{End, NO_DEADLINE, Pauses};
 use crate::log::{Log, Notice, Side};
-use crate::queue::{HOLD, Queue};
+use crate::queue::{HOLD, IDLE, LEASE, Queue};
 use crate::refusal;
 
 /// Longest time without any answer, besides that for the size of the first message.
@@ -32,6 +36,7 @@ pub(crate) struct Target<'f> {
     log: &'f Log<'f>,
     notice: Notice<'f>,
     pauses: Pauses,
+    bypass: Bypass<'f>,
     /// True if the receiver's stream takes a time to live; `None` until it has answered such a message.
     takes_ttl: Option<bool>,
 }
@@ -53,12 +58,14 @@ struct Sent {
     at: Instant,
     /// True for the first message with a time to live. Nothing follows it before its answer, so a refusal changes no order.
     is_probe: bool,
+    /// True if its subject has undecided messages. It is alone in flight, because its response decides about the next one.
+    is_alone: bool,
 }
 
 impl<'f> Target<'f> {
     pub(crate) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log<'f>) -> Self {
         let notice = log.notice(Side::Receiver, format!("{} stores messages again", end.title()));
-        Self { end, queue, log, notice, pauses: Pauses::default(), takes_ttl: None }
+        Self { end, queue, log, notice, pauses: Pauses::default(), bypass: Bypass::new(queue, log), takes_ttl: None }
     }
 
     pub(crate) async fn run(mut self) -> Infallible {
@@ -69,16 +76,6 @@ impl<'f> Target<'f> {
             self.queue.set_window(1);
             let error = self.send_all(&client, &mut flight).await;
             self.queue.set_window(0);
-
-            if error.kind() == Some(ErrorKind::NoTtl) {
-                self.takes_ttl = Some(false);
-                self.log.warn_of_lost_ttl();
-            } else if client.is_connected() {
-                // The next attempt to connect tells why a connection has ended.
-                let subject = self.queue.first_subject();
-                let about = format!("{} does not store '{subject}'", self.end.title());
-                self.notice.waits(&about, &refusal::cause(self.log.host, &client, &subject, &error));
-            }
             self.collect(flight).await;
             if error == StreamError::Request(RequestError::Timeout) {
                 // The connection may be dead, and must not deliver its messages between later ones.
@@ -89,10 +86,14 @@ impl<'f> Target<'f> {
     }
 
     async fn connect(&self) -> Client {
+        let began = Instant::now();
         let abandon = async {
             loop {
                 self.queue.abandon_after(HOLD);
                 sleep(Duration::from_secs(1)).await;
+                if began.elapsed() >= LEASE {
+                    self.log.set_note(Some(Cause::Unreachable.into()));
+                }
             }
         };
         tokio::select! {
@@ -105,11 +106,17 @@ impl<'f> Target<'f> {
     /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in flight.
     async fn send_all(&mut self, client: &Client, flight: &mut Flight) -> StreamError {
         loop {
-            flight.fill(client, self.queue, self.takes_ttl).await;
+            if flight.sent.is_empty() {
+                self.bypass.prepare().await;
+            }
+            if !self.bypass.must_rewind() {
+                flight.fill(client, self.queue, self.takes_ttl).await;
+            }
             let awaited = flight.awaited();
             let overdue = async {
                 match awaited {
                     Some((since, timeout)) => client.stalled(since, timeout).await,
+                    None if self.log.note().is_some() => sleep(IDLE).await,
                     None => std::future::pending().await,
                 }
             };
@@ -118,13 +125,21 @@ impl<'f> Target<'f> {
                 answer = flight.first_answer() => answer,
                 () = self.queue.added() => continue,
                 () = client.closed() => Err(RequestError::Disconnected.into()),
-                () = overdue => Err(RequestError::Timeout.into()),
+                () = overdue => {
+                    if awaited.is_none() {
+                        self.end_wait();
+                        continue;
+                    }
+                    Err(RequestError::Timeout.into())
+                }
             };
             if answer.is_ok() && flight.sent.front().is_some_and(|first| first.is_probe) {
                 self.takes_ttl = Some(true);
             }
             flight.pop();
-            if let Err(error) = self.settle(0, answer).await {
+            if let Err(error) = self.settle(0, answer).await
+                && !self.pass_first(client, &error).await
+            {
                 return error;
             }
             self.pauses.reset();
@@ -132,8 +147,41 @@ impl<'f> Target<'f> {
         }
     }
 
+    /// Reports the failure of the first message. Returns true if it has left the queue, so that later ones can be tried.
+    async fn pass_first(&mut self, client: &Client, error: &StreamError) -> bool {
+        if error.kind() == Some(ErrorKind::NoTtl) {
+            self.takes_ttl = Some(false);
+            self.log.warn_of_lost_ttl();
+            return false;
+        }
+        if !client.is_connected() {
+            // The next attempt to connect tells why the connection has ended.
+            self.bypass.record_outage();
+            return false;
+        }
+        let subject = self.queue.first_subject();
+        let (cause, problem) = refusal::cause(self.log.host, client, &subject, error);
+        self.notice.waits(&format!("{} does not store '{subject}'", self.end.title()), &problem);
+        self.log.set_note(Some(cause.into()));
+        if cause == Cause::Unreachable {
+            self.bypass.record_outage();
+        }
+        let has_left = cause == Cause::Refused && self.bypass.pass_first(&problem).await;
+        if has_left {
+            self.end_wait();
+        }
+        has_left
+    }
+
+    fn end_wait(&self) {
+        if !self.bypass.has_undecided() {
+            self.log.set_note(None);
+            self.notice.ends();
+        }
+    }
+
     /// Takes the answers to the messages behind a failed one. Those that are stored must not be sent again after the duplicate window.
-    async fn collect(&self, flight: Flight) {
+    async fn collect(&mut self, flight: Flight) {
         let deadline = Instant::now() + flight.patience();
         let mut index = 1;
         for mut sent in flight.sent {
@@ -145,16 +193,18 @@ impl<'f> Target<'f> {
     }
 
     /// Finishes a message of the queue, or returns the error for which it must wait.
-    async fn settle(&self, index: usize, answer: Result<Stored, StreamError>) -> Result<(), StreamError> {
+    async fn settle(&mut self, index: usize, answer: Result<Stored, StreamError>) -> Result<(), StreamError> {
         let outcome = match answer {
             Ok(stored) => Ok(stored),
             Err(error) => Err(refusal::fault(&error).ok_or(error)?),
         };
         let Some(entry) = self.queue.remove(index) else { return Ok(()) };
+        let was_undecided = self.queue.decide(&entry.lease);
         match outcome {
             Ok(stored) => {
+                self.bypass.record_stored(!stored.duplicate, was_undecided);
                 if index == 0 {
-                    self.notice.ends();
+                    self.end_wait();
                 }
                 self.log.forwarded(stored.duplicate);
                 self.queue.note_confirmed(&entry.lease);
@@ -177,6 +227,11 @@ impl Flight {
         while self.has_room(queue.window())
             && let Some((publish, bytes, has_ttl)) = queue.publish_at(self.sent.len(), takes_ttl != Some(false))
         {
+            let is_alone =
+                queue.test_undecided(self.sent.len(), |undecided, next| undecided.first_of(next.subject).is_some());
+            if is_alone && !self.sent.is_empty() {
+                return;
+            }
             let at = Instant::now();
             self.bytes += bytes;
             let storing = tokio::select! {
@@ -184,14 +239,14 @@ impl Flight {
                 storing = self.streams.send(publish) => storing,
                 () = client.stalled(at, time_for(self.bytes)) => Err(RequestError::Timeout.into()),
             };
-            self.sent.push_back(Sent { storing, bytes, at, is_probe: has_ttl && takes_ttl.is_none() });
+            self.sent.push_back(Sent { storing, bytes, at, is_alone, is_probe: has_ttl && takes_ttl.is_none() });
         }
     }
 
     fn has_room(&self, window: usize) -> bool {
         let (Some(first), Some(last)) = (self.sent.front(), self.sent.back()) else { return true };
         let is_full = self.sent.len() >= window || self.bytes >= COPY_WINDOW_BYTES_MAX;
-        !is_full && !last.is_probe && last.storing.is_ok() && first.at.elapsed() < self.patience()
+        !is_full && !last.is_probe && !last.is_alone && last.storing.is_ok() && first.at.elapsed() < self.patience()
     }
 
     /// Returns the time after which a confirmation is late.

@@ -35,5 +35,5 @@ pub use error::MigrateError;
 pub use import::{Import, Message};
 pub use passes::{Event, Migration, Moved, MovedConsumer, Selection};
 pub use plan::{Need, Plan, Stage, StreamPlan};
-pub use server::{Login, Server, SetupError, Tls};
+pub use server::{Login, SYSTEM_CA_LISTS, Server, SetupError, Tls};
 pub use survey::{Note, NoteKind};

@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 
 pub(crate) use self::link::{Delivery, Greeting, ServerConnection};
 pub use self::login::Login;
-pub use self::tls::Tls;
+pub use self::tls::{SYSTEM_CA_LISTS, Tls};
 
 const PORT_DEFAULT: u16 = 4222;
 

@@ -35,6 +35,7 @@ use self::missing_streams::MissingStreams;
 use crate::config::{Config, StreamStore, memory};
 use crate::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX, STORE_CACHES};
 use crate::trust::Trust;
+pub use crate::trust::database::Leniency;
 use crate::trust::database::{DatabaseVerifier, client_identity};
 use crate::trust::tls::database_client_config;
 
@@ -220,23 +221,25 @@ pub fn key_file(config: &Config) -> PathBuf {
 /// Returns the database of the broker's cell, if it has one, without I/O.
 #[must_use]
 pub fn database(config: &Config) -> Option<Database> {
-    config.stream_store.clone().map(|store| database_with(store, &Wording::CELL))
+    config.stream_store.clone().map(|store| database_with(store, Leniency::default(), &Wording::CELL))
 }
 
 /// Returns the means to connect to a database, without I/O. Their errors name the settings with this wording.
 #[must_use]
-pub fn database_with(store: StreamStore, wording: &'static Wording) -> Database {
+pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static Wording) -> Database {
     let (url, password_file) = (store.url.clone(), store.password_file.clone());
-    let tls = move || database_tls(&store, wording).map_err(|(key, text)| format!("{key}: {text}"));
+    let tls = move || database_tls(&store, leniency, wording).map_err(|(key, text)| format!("{key}: {text}"));
     Database { url, password_file, tls: Arc::new(tls), wording }
 }
 
 /// Reads the files for TLS to the database. An error has the key of its file.
 pub(crate) fn database_tls(
     store: &StreamStore,
+    leniency: Leniency,
     wording: &'static Wording,
 ) -> Result<rustls::ClientConfig, (&'static str, String)> {
-    let verifier = DatabaseVerifier::load(&store.ca, wording).map_err(|error| (wording.ca, report(&error)))?;
+    let verifier =
+        DatabaseVerifier::load(&store.ca, leniency, wording).map_err(|error| (wording.ca, report(&error)))?;
     let files = store.client_certificate.as_deref().zip(store.client_key_file.as_deref());
     let identity = files.map(|(certificate, key)| client_identity(certificate, key)).transpose().map_err(|error| {
         let key = if error.is_of_key() { wording.key_file } else { wording.certificate };

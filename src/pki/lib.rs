@@ -22,6 +22,7 @@ use webpki::{
 pub mod controller;
 mod head;
 mod own_ca;
+pub mod pinned;
 pub mod succession;
 pub mod tenant_key;
 pub mod wrap;

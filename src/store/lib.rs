@@ -69,5 +69,7 @@ pub use error::StoreError;
 pub use glocal_stream::store::DiskUse;
 pub use keys::Keys;
 pub use local::Local;
-pub use postgres::{CellStatus, Database, DatabaseUrl, Session, SessionError, Setup, TlsSource, UrlError, Wording};
+pub use postgres::{
+    CellStatus, Database, DatabaseUrl, GuestUrl, Session, SessionError, Setup, TlsSource, UrlError, Wording,
+};
 pub use role::Role;

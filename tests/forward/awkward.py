@@ -26,13 +26,13 @@ HEADERS = [
     b"no colon",
     b"A: " + NOISE.randbytes(15_000).hex().encode(),
 ]
-JSON = [b'{"value": 71}', b"71", b'"\xe6\xb8\xa9"', b"null"]
+JSON = [b'{"value": 71}', b"71", b'"\xe6\xb8\xa9"', b"null", b'{"a": 1}\x00', b"\xef\xbb\xbf[]", b"\xef\xbb\xbf1\x00\x00"]
 OTHER_PAYLOADS = [
     b"",
     b"\x00",
     b"\xff\xfe\x80",
     SQL,
-    b'{"a": 1}\x00',
+    b'{"a": 1}\x00x',
     b'{"a": "\\u0000"}',
     b'"\\ud800"',
     b"1e999999",

@@ -1,56 +1,106 @@
-//! Classifies the errors of PostgreSQL. Only a fault of the row itself lets a forward go on without it. After every other error, it waits.
+//! Classifies the errors of PostgreSQL. Some show that the database accepts no row now. No error shows that a row is at fault.
 
+use glocal_core::jetstream::forward::{Cause, Note, Sqlstate};
 use glocal_store::SessionError;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 
 use crate::host::Problem;
 
 /// Reason why a statement has failed.
 #[derive(Debug)]
-pub(super) enum Failure {
-    /// The table refuses one of the rows, and would take others.
-    Row(String),
-    Database(Problem),
+pub(super) struct Failure {
+    pub(super) scope: Scope,
+    /// Words for the forward's own log. They may quote a row.
+    pub(super) problem: Problem,
+    pub(super) note: Note,
+}
+
+/// Extent of a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Every row would fail.
+    Database,
+    /// Other rows may succeed.
+    Unknown,
+    /// No partition takes the row.
+    Partition,
+}
+
+/// Part of the server that has raised an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Raiser {
+    Statement,
+    /// A trigger, a function or a row security policy. It may run for some rows only.
+    UserCode,
+    /// `RAISE`, which can have any code.
+    Raise,
 }
 
 impl Failure {
-    pub(super) fn database(cause: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Database(Problem::new(cause, hint))
+    pub(super) fn of_database(cause: Cause, problem: Problem) -> Self {
+        Self { scope: Scope::Database, problem, note: cause.into() }
     }
 
-    pub(super) fn into_problem(self) -> Problem {
-        match self {
-            Self::Row(cause) => Problem::plain(cause),
-            Self::Database(problem) => problem,
-        }
+    pub(super) fn of_table(cause: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::of_database(Cause::Table, Problem::new(cause, hint))
+    }
+
+    fn of_answer(answer: &DbError) -> Self {
+        let code = answer.code();
+        // The server's function tells apart errors with one code, in every language.
+        let raiser = match answer.routine() {
+            Some("exec_stmt_raise") => Raiser::Raise,
+            Some("ExecWithCheckOptions") => Raiser::UserCode,
+            _ if answer.where_().is_some() => Raiser::UserCode,
+            _ => Raiser::Statement,
+        };
+        let cause = cause_of(code, raiser);
+        let (scope, hint) = match cause {
+            Cause::Refused if answer.routine() == Some("ExecFindPartition") => {
+                (Scope::Partition, Some("add a partition for the present time, or a DEFAULT one"))
+            }
+            Cause::Refused => (Scope::Unknown, advice(code).filter(|_| raiser == Raiser::Statement)),
+            _ => (Scope::Database, advice(code)),
+        };
+        // The detail is left out, because it has the row with its payload.
+        let text = format!("{} (SQLSTATE {})", answer.message(), code.code());
+        let problem = Problem { hint: hint.map(str::to_owned), ..Problem::plain(text) };
+        Self { scope, problem, note: Note { cause, sqlstate: Sqlstate::parse(code.code()) } }
     }
 }
 
 impl From<SessionError> for Failure {
     fn from(error: SessionError) -> Self {
-        let SessionError::Refused(answer) = error else { return Self::Database(Problem::of(&error)) };
-        // The detail is left out, because it has the row with its payload.
-        let cause = answer.message().to_owned();
-        if is_of_row(answer.code(), answer.column()) {
-            return Self::Row(cause);
-        }
-        Self::Database(Problem { cause, hint: advice(answer.code()).map(str::to_owned), is_usage: false })
+        let note = match &error {
+            SessionError::Refused(answer) => return Self::of_answer(answer),
+            SessionError::Unanswered(_) => Cause::Unreachable.into(),
+            SessionError::NotAdmitted(_, code) => {
+                let cause = match cause_of(code, Raiser::Statement) {
+                    Cause::Table | Cause::Refused => Cause::Login,
+                    cause => cause,
+                };
+                Note { cause, sqlstate: Sqlstate::parse(code.code()) }
+            }
+        };
+        Self { scope: Scope::Database, problem: Problem::of(&error), note }
     }
 }
 
-/// Returns true if no partition takes a row. A constraint has the same code, so the server's function tells them apart.
-pub(super) fn lacks_partition(error: &SessionError) -> bool {
-    matches!(error, SessionError::Refused(answer) if answer.routine() == Some("ExecFindPartition"))
-}
-
-/// Returns true for an error that the constraints, indexes and triggers of a user raise for some values.
-fn is_of_row(code: &SqlState, column: Option<&str>) -> bool {
-    // Any other column without a value was added by the user, and fails every row.
-    if *code == SqlState::NOT_NULL_VIOLATION {
-        return matches!(column, Some("site" | "sender" | "headers"));
+/// Returns [`Cause::Refused`] unless the error shows that the database is away, full, locked or read-only, or that the
+/// table lacks a privilege or a column.
+fn cause_of(code: &SqlState, raiser: Raiser) -> Cause {
+    let blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED];
+    match code.code().get(..2) {
+        _ if raiser == Raiser::Raise => Cause::Refused,
+        _ if blocked.contains(code) => Cause::Unwritable,
+        // Connection exception; operator intervention.
+        Some("08" | "57") => Cause::Unreachable,
+        // Deadlock or serialization failure; insufficient resources; I/O error.
+        Some("40" | "53" | "58") => Cause::Unwritable,
+        // Invalid schema; missing object or privilege.
+        Some("3F" | "42") if raiser == Raiser::Statement => Cause::Table,
+        _ => Cause::Refused,
     }
-    // These are the classes of wrong data, of constraints, of limits such as the size of an index entry, and of RAISE.
-    ["22", "23", "54", "P0"].iter().any(|class| code.code().starts_with(class))
 }
 
 fn advice(code: &SqlState) -> Option<&'static str> {
@@ -59,7 +109,8 @@ fn advice(code: &SqlState) -> Option<&'static str> {
         SqlState::READ_ONLY_SQL_TRANSACTION => "it is a standby, or default_transaction_read_only is on",
         SqlState::INSUFFICIENT_PRIVILEGE | SqlState::INVALID_SCHEMA_NAME => {
             "the role needs INSERT on the table glocal_messages; to make that, it needs CREATE in the first schema of its \
-             search_path, as the OWNER of the database has"
+             search_path, as the OWNER of the database has; \
+             ?options=-csearch_path%3DNAME in the URL chooses another schema"
         }
         SqlState::LOCK_NOT_AVAILABLE => {
             "another session holds a lock, or its commit waits for a synchronous standby; pg_stat_activity shows it"
@@ -77,15 +128,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_faults_of_a_row_let_the_forward_go_on() {
-        for code in ["22P02", "23514", "23503", "23505", "54000", "54001", "P0001"] {
-            assert!(is_of_row(&SqlState::from_code(code), None), "{code}");
+    fn other_rows_are_tried_unless_the_error_concerns_all() {
+        let tries_others = |code, raiser| cause_of(&SqlState::from_code(code), raiser) == Cause::Refused;
+        for code in ["22P02", "2200H", "23502", "23514", "23503", "54000", "21000", "XX000"] {
+            assert!(tries_others(code, Raiser::Statement), "{code}");
         }
-        for code in ["53100", "53200", "25006", "42501", "42P01", "42703", "40P01", "55P03", "57P01", "08006", "XX001"]
-        {
-            assert!(!is_of_row(&SqlState::from_code(code), None), "{code}");
+        for code in ["53100", "53200", "25006", "40P01", "55P03", "57P01", "08006"] {
+            assert!(!tries_others(code, Raiser::UserCode) && tries_others(code, Raiser::Raise), "{code}");
         }
-        assert!(is_of_row(&SqlState::NOT_NULL_VIOLATION, Some("sender")));
-        assert!(!is_of_row(&SqlState::NOT_NULL_VIOLATION, Some("customer")));
+        for code in ["42501", "42P01", "42703"] {
+            assert!(!tries_others(code, Raiser::Statement) && tries_others(code, Raiser::UserCode), "{code}");
+        }
     }
 }

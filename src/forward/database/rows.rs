@@ -51,11 +51,9 @@ impl<'m> Rows<'m> {
         Some(rows)
     }
 
-    /// Gives all rows the present time.
-    pub(super) fn move_to(&mut self, now: SystemTime) {
-        let now_ns = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
-        self.time.fill(now);
-        self.time_ns.fill(i64::try_from(now_ns).unwrap_or(i64::MAX));
+    /// Returns the latest time of a row, in nanoseconds.
+    pub(super) fn newest_ns(&self) -> u64 {
+        self.time_ns.iter().max().map_or(0, |time_ns| time_ns.cast_unsigned())
     }
 
     pub(super) fn values(&self) -> [(&(dyn ToSql + Sync), Type); 10] {

@@ -4,14 +4,17 @@
 //! No statement needs the state of its session, so a pooler may stand in between.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use glocal_client::Pulled;
+use glocal_core::jetstream::forward::Cause;
 use glocal_store::{Session, SessionError};
 use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
 
-use super::failure::{Failure, lacks_partition};
+use super::failure::{Failure, Scope};
 use super::rows::{COLUMNS, Rows};
+use super::view;
+use crate::consumer::History;
 use crate::host::Problem;
 
 pub(super) const TABLE: &str = "glocal_messages";
@@ -24,9 +27,14 @@ const PINS: &str = "pg_catalog.concat(\
     pg_catalog.set_config('client_min_messages', 'warning', true), \
     pg_catalog.set_config('lock_timeout', '4s', true))";
 
+/// Query for the schemas of the role's `search_path` in their order, each with true if it has the table.
+const SEARCH_PATH: &str = "\
+    SELECT pg_catalog.quote_ident(name), pg_catalog.to_regclass(pg_catalog.format('%I.glocal_messages', name)) IS NOT NULL \
+    FROM pg_catalog.unnest(pg_catalog.current_schemas(false)) WITH ORDINALITY AS schemas (name, place) ORDER BY place";
+
 /// Query for the [`Facts`]. A unique index finds repeats if it has `id`, and otherwise only columns that follow from the identity.
 const FACTS: &str = "\
-    WITH own AS (SELECT pg_catalog.to_regclass('glocal_messages') AS oid), \
+    WITH own AS (SELECT pg_catalog.to_regclass($1) AS oid), \
     keys AS (\
       SELECT pg_catalog.string_agg(pg_catalog.quote_ident(attname), ', ') AS columns, \
         pg_catalog.bool_or(attname = 'id') AND pg_catalog.bool_and(attname IN ('id', 'time', 'time_ns', 'stream', 'seq') \
@@ -35,7 +43,7 @@ const FACTS: &str = "\
       FROM own JOIN pg_catalog.pg_index ON indrelid = own.oid AND (indisunique OR indisexclusion) \
         LEFT JOIN pg_catalog.pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) \
       GROUP BY indexrelid) \
-    SELECT pg_catalog.current_setting('server_encoding'), own.oid IS NOT NULL, pg_catalog.to_regclass('glocal_json') IS NOT NULL, \
+    SELECT pg_catalog.current_setting('server_encoding'), own.oid IS NOT NULL, pg_catalog.row_security_active(own.oid::oid) IS TRUE, \
       EXISTS (SELECT FROM pg_catalog.pg_class WHERE relpersistence <> 'p' \
         AND (oid = own.oid OR oid IN (SELECT relid FROM pg_catalog.pg_partition_tree(own.oid)))), \
       (SELECT pg_catalog.min(columns) FROM keys WHERE is_identity), \
@@ -50,8 +58,19 @@ pub(super) struct Table {
     insert: String,
     /// True if it was made just now.
     pub(super) is_new: bool,
-    /// Reason why the view could not be made.
-    pub(super) lacks_view: Option<String>,
+    /// Its schema, as an identifier of SQL.
+    pub(super) schema: String,
+    /// Flaws of its view.
+    pub(super) warnings: Vec<String>,
+}
+
+/// Result of a committed batch.
+#[derive(Clone, Copy)]
+pub(super) struct Inserted {
+    /// Number of rows that the table did not have yet.
+    pub(super) added: u64,
+    /// Latest time of a row, in nanoseconds.
+    pub(super) newest_ns: u64,
 }
 
 /// State of the database, as the role sees it.
@@ -59,7 +78,8 @@ pub(super) struct Table {
 struct Facts {
     encoding: String,
     has_table: bool,
-    has_view: bool,
+    /// True if policies apply to the role.
+    has_row_security: bool,
     /// True if a crash would empty the table, or a partition.
     is_unlogged: bool,
     /// Columns of an index that finds repeats.
@@ -71,36 +91,57 @@ struct Facts {
 }
 
 impl Table {
-    /// Checks the database. With `may_create`, it makes the table and the view if they are missing.
-    pub(super) fn open(session: Arc<Session>, may_create: bool) -> Result<Self, Failure> {
-        let mut facts = Facts::read(&session)?;
+    /// Finds and checks the table. It makes the table and the view if they are missing.
+    pub(super) fn open(session: Arc<Session>, history: &History) -> Result<Self, Failure> {
+        let path = session.query(SEARCH_PATH, &[])?;
+        let path: Vec<_> = path.iter().filter_map(|row| row.try_get(0).ok().zip(row.try_get(1).ok())).collect();
+        let schema = choose_schema(&path, history).ok_or_else(|| {
+            Failure::of_table(
+                "the role's search_path has no schema that it may use",
+                "create one, or grant USAGE on it",
+            )
+        })?;
+        let name = table_in(schema);
+        let mut facts = Facts::read(&session, &name)?;
         facts.check_encoding()?;
-        let is_new = may_create && !facts.has_table;
+        let is_new = !facts.has_table;
         if is_new {
-            session.script(&format!("SELECT {PINS}; {}", include_str!("table.sql")))?;
-            facts = Facts::read(&session)?;
+            session.script(&format!("SELECT {PINS}; {}", include_str!("table.sql").replace(TABLE, &name)))?;
+            facts = Facts::read(&session, &name)?;
         }
-        let insert = facts.insert()?;
-        // This wait has a limit, so a locked table does not collect the inserts of one attempt after the other.
-        session.script(&format!("SELECT {PINS}; LOCK TABLE ONLY {TABLE} IN ROW EXCLUSIVE MODE"))?;
-        // An insert of no rows shows a missing column or right before the first message.
-        session.execute(&insert, &Rows::default().values())?;
-        let view = (may_create && !facts.has_view).then(|| session.script(include_str!("view.sql")));
-        let lacks_view =
-            view.and_then(Result::err).map(|error| format!("the view glocal_json cannot be made: {error}"));
-        Ok(Self { session, insert, is_new, lacks_view })
+        let table = Self::prepare(session, schema.to_owned(), &facts)?;
+        Ok(Self { is_new, warnings: view::ensure(&table.session, &name), ..table })
     }
 
-    /// Commits a batch, and returns the number of rows that were new.
-    pub(super) fn insert(&self, batch: &[Pulled]) -> Result<u64, Failure> {
-        let rows = Rows::of(batch).ok_or_else(|| Failure::Row("its delivery has no time".to_owned()))?;
-        let result = self.session.execute(&self.insert, &rows.values());
-        match result {
-            Ok(0) => self.await_standby().map(|()| 0),
-            Ok(added) => Ok(added),
-            Err(error) if batch.len() == 1 && lacks_partition(&error) => Err(self.without_partition(rows, error)),
-            Err(error) => Err(error.into()),
+    /// Checks the table again after a failure. It makes nothing, and never falls back to the table of another schema.
+    pub(super) fn reopen(session: Arc<Session>, schema: String) -> Result<Self, Failure> {
+        let facts = Facts::read(&session, &table_in(&schema))?;
+        facts.check_encoding()?;
+        Self::prepare(session, schema, &facts)
+    }
+
+    fn prepare(session: Arc<Session>, schema: String, facts: &Facts) -> Result<Self, Failure> {
+        let name = table_in(&schema);
+        let insert = facts.insert(&name)?;
+        // This wait has a limit, so a locked table does not collect the inserts of one attempt after the other.
+        session.script(&format!("SELECT {PINS}; LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE"))?;
+        // An insert of no rows shows a missing column or right before the first message.
+        session.execute(&insert, &Rows::default().values())?;
+        Ok(Self { session, insert, schema, is_new: false, warnings: Vec::new() })
+    }
+
+    /// Commits a batch.
+    pub(super) fn insert(&self, batch: &[Pulled]) -> Result<Inserted, Failure> {
+        let rows = Rows::of(batch).ok_or_else(|| Failure {
+            scope: Scope::Unknown,
+            problem: Problem::plain("its delivery has no time"),
+            note: Cause::Refused.into(),
+        })?;
+        let added = self.session.execute(&self.insert, &rows.values())?;
+        if added == 0 {
+            self.await_standby().map_err(|failure| Failure { scope: Scope::Database, ..failure })?;
         }
+        Ok(Inserted { added, newest_ns: rows.newest_ns() })
     }
 
     /// Waits until a synchronous standby has all earlier commits. A batch of repeats writes nothing, and so waits for nobody. But its rows
@@ -116,29 +157,29 @@ impl Table {
             result => Ok(result.map(drop)?),
         }
     }
+}
 
-    /// Tells a message with an odd time, which must not hold up the others, from a table that takes no new message at all.
-    fn without_partition(&self, mut row: Rows<'_>, error: SessionError) -> Failure {
-        let own_time_has_failed = Failure::from(error);
-        row.move_to(SystemTime::now());
-        match self.session.rehearse(&self.insert, &row.values()) {
-            Err(error) if lacks_partition(&error) => {
-                Failure::database(error.to_string(), "add a partition for the present time, or a DEFAULT one")
-            }
-            Err(error) => error.into(),
-            Ok(()) => own_time_has_failed,
-        }
-    }
+/// Returns the qualified name of the table. `schema` is an identifier that the server has quoted.
+pub(crate) fn table_in(schema: &str) -> String {
+    format!("{schema}.{TABLE}")
+}
+
+/// Chooses among the rows of [`SEARCH_PATH`]. A new forward takes the first schema, because a table in a later one may
+/// belong to somebody else. A forward that has run before keeps its table.
+fn choose_schema<'p>(path: &[(&'p str, bool)], history: &History) -> Option<&'p str> {
+    let recorded = path.iter().find(|(schema, _)| history.schema.as_deref() == Some(*schema));
+    let visible = path.iter().find(|(_, has_table)| *has_table && history.is_used);
+    recorded.or(visible).or(path.first()).map(|(schema, _)| *schema)
 }
 
 impl Facts {
-    fn read(session: &Session) -> Result<Self, Failure> {
-        let rows = session.query(FACTS, &[])?;
+    fn read(session: &Session, name: &str) -> Result<Self, Failure> {
+        let rows = session.query(FACTS, &[(&name, Type::TEXT)])?;
         let parse = |row: &tokio_postgres::Row| {
             Some(Self {
                 encoding: row.try_get(0).ok()?,
                 has_table: row.try_get(1).ok()?,
-                has_view: row.try_get(2).ok()?,
+                has_row_security: row.try_get(2).ok()?,
                 is_unlogged: row.try_get(3).ok()?,
                 key: row.try_get(4).ok()?,
                 readable_key: row.try_get(5).ok()?,
@@ -147,7 +188,7 @@ impl Facts {
         };
         rows.first()
             .and_then(parse)
-            .ok_or_else(|| Failure::Database(Problem::plain("its catalogue has an unknown form")))
+            .ok_or_else(|| Failure::of_database(Cause::Table, Problem::plain("its catalogue has an unknown form")))
     }
 
     fn check_encoding(&self) -> Result<(), Failure> {
@@ -155,39 +196,41 @@ impl Facts {
         if matches!(self.encoding.as_str(), "UTF8" | "SQL_ASCII") {
             return Ok(());
         }
-        Err(Failure::database(
+        Err(Failure::of_table(
             format!("its encoding {} cannot hold every subject", self.encoding),
             "use a database of CREATE DATABASE … TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'",
         ))
     }
 
     /// Returns the statement that inserts a batch, unless the table would lose or double messages.
-    fn insert(&self) -> Result<String, Failure> {
+    fn insert(&self, name: &str) -> Result<String, Failure> {
         if !self.has_table {
             let hint = "finish its restore, or start the command again to get an empty one";
-            return Err(Failure::database(format!("its table {TABLE} is gone"), hint));
+            return Err(Failure::of_table(format!("its table {TABLE} is gone"), hint));
         }
         if self.is_unlogged {
             let hint = "run ALTER TABLE … SET LOGGED for it and its partitions";
-            return Err(Failure::database(format!("its table {TABLE} is unlogged, so a crash would empty it"), hint));
+            return Err(Failure::of_table(format!("its table {TABLE} is unlogged, so a crash would empty it"), hint));
         }
         let conflict = match (&self.readable_key, &self.key) {
+            // With a named key, each new row would also have to pass the policies for SELECT.
+            (Some(_), _) if self.has_row_security && !self.has_other_keys => String::new(),
             (Some(key), _) => format!("({key})"),
             (None, Some(_)) if !self.has_other_keys => String::new(),
             (None, Some(key)) => {
                 let cause = format!("its table {TABLE} has further unique indexes, and the role may not read the key");
-                return Err(Failure::database(cause, format!("run GRANT SELECT ({key}) ON {TABLE} TO the role")));
+                return Err(Failure::of_table(cause, format!("run GRANT SELECT ({key}) ON {name} TO the role")));
             }
             (None, None) => {
-                let hint = format!("run ALTER TABLE {TABLE} ADD PRIMARY KEY (time, id)");
-                return Err(Failure::database(format!("its table {TABLE} has no key that finds repeats"), hint));
+                let hint = format!("run ALTER TABLE {name} ADD PRIMARY KEY (time, id)");
+                return Err(Failure::of_table(format!("its table {TABLE} has no key that finds repeats"), hint));
             }
         };
         let arrays: Vec<_> =
             (1..=COLUMNS.split(',').count()).map(|number| format!("pg_catalog.unnest(${number})")).collect();
         let arrays = arrays.join(", ");
         Ok(format!(
-            "INSERT INTO {TABLE} ({COLUMNS}) SELECT {arrays} WHERE (SELECT {PINS}) IS NOT NULL ON CONFLICT {conflict} DO NOTHING"
+            "INSERT INTO {name} ({COLUMNS}) SELECT {arrays} WHERE (SELECT {PINS}) IS NOT NULL ON CONFLICT {conflict} DO NOTHING"
         ))
     }
 }
@@ -201,13 +244,27 @@ mod tests {
         let insert = |has_key: bool, is_readable: bool, has_other_keys| {
             let key = has_key.then(|| "id".to_owned());
             let readable_key = key.clone().filter(|_| is_readable);
-            let insert = Facts { has_table: true, key, readable_key, has_other_keys, ..Facts::default() }.insert();
+            let insert = Facts { has_table: true, key, readable_key, has_other_keys, ..Facts::default() }.insert(TABLE);
             insert.ok().map(|text| text.split_once("ON CONFLICT").unwrap().1.trim().to_owned())
         };
         assert_eq!(insert(true, true, true).as_deref(), Some("(id) DO NOTHING"));
         assert_eq!(insert(true, false, false).as_deref(), Some("DO NOTHING"));
         assert_eq!(insert(true, false, true), None);
         assert_eq!(insert(false, false, false), None);
+    }
+
+    #[test]
+    fn a_new_forward_takes_the_first_schema_and_an_existing_one_keeps_its_table() {
+        let path = [("own", false), ("team", true), ("public", true)];
+        for (is_used, recorded, chosen) in [
+            (false, None, "own"),
+            (true, None, "team"),
+            (true, Some("public"), "public"),
+            (true, Some("own"), "own"),
+            (true, Some("x; DROP"), "team"),
+        ] {
+            assert_eq!(choose_schema(&path, &History { is_used, schema: recorded.map(str::to_owned) }), Some(chosen));
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::SetupError;
 use super::verifier::OrListed;
 
 /// Lists of trusted CAs on Debian and Alpine, Red Hat, SUSE, and macOS.
-const SYSTEM_LISTS: [&str; 4] = [
+pub const SYSTEM_CA_LISTS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -80,7 +80,7 @@ impl Tls {
         match &self.ca {
             Some(file) => certificates(file),
             // Without a list, only a server with TLS fails.
-            None => Ok(SYSTEM_LISTS.iter().find_map(|file| certificates(Path::new(file)).ok()).unwrap_or_default()),
+            None => Ok(SYSTEM_CA_LISTS.iter().find_map(|file| certificates(Path::new(file)).ok()).unwrap_or_default()),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! TLS certificates for a PostgreSQL database: the stream store of a *cell*, or the receiver of a forward. The certificates come
-//! from outside the fabric, and that of the server must name the host.
+//! from outside the fabric, and that of the server must name the host, unless a forward waives that.
 
 use std::path::Path;
 
@@ -7,9 +7,10 @@ use glocal_core::access::identity::certificate_facts;
 use glocal_core::access::pem;
 use glocal_core::deny::Deny;
 use glocal_core::time::UnixTime;
+use glocal_pki::pinned;
 use glocal_store::Wording;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, InconsistentKeys, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
@@ -18,12 +19,26 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use super::credential::{Flaw, check_dates, own_chain, private_key, read_file, roots_from_pem};
 use super::provider::{provider, signature_algorithms};
 use super::signing::check_private;
-use super::verifier::handshake_signatures;
 use super::{CredentialError, Roots, unix_now};
+
+/// Deviations from the TLS of a cell, which has the default.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Leniency {
+    /// True if the server may show any certificate of the CA file itself: also one that is marked as a CA, has X.509
+    /// version 1, or has its host only as the common name.
+    pub pins_any_form: bool,
+    /// True if the certificate may be for any host.
+    pub skips_host_check: bool,
+    /// True if TLS 1.2 is accepted.
+    pub allows_tls12: bool,
+}
 
 #[derive(Debug)]
 pub(crate) struct DatabaseVerifier {
     trusted: Trusted,
+    /// All certificates of the file, with [`Leniency::pins_any_form`].
+    pinned: Vec<CertificateDer<'static>>,
+    pub(super) leniency: Leniency,
     wording: &'static Wording,
 }
 
@@ -36,14 +51,30 @@ enum Trusted {
 
 impl DatabaseVerifier {
     /// Reads the file of `stream_store_ca`.
-    pub(crate) fn load(file: &Path, wording: &'static Wording) -> Result<Self, CredentialError> {
-        let trusted = read_file(file).and_then(|text| trusted_by(&text, unix_now()));
-        Ok(Self { trusted: trusted.map_err(|flaw| flaw.of(file.display()))?, wording })
+    pub(crate) fn load(file: &Path, leniency: Leniency, wording: &'static Wording) -> Result<Self, CredentialError> {
+        let of_file = |flaw: Flaw| flaw.of(file.display());
+        let text = read_file(file).map_err(of_file)?;
+        let trusted = trusted_by(&text, unix_now()).map_err(of_file)?;
+        let pinned = if leniency.pins_any_form { listed_in(&text).map_err(of_file)? } else { Vec::new() };
+        Ok(Self { trusted, pinned, leniency, wording })
+    }
+
+    fn is_pinned(&self, leaf: &CertificateDer<'_>) -> bool {
+        self.pinned.iter().any(|known| known.as_ref() == leaf.as_ref())
+    }
+
+    fn accepts_host(&self, leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+        self.leniency.skips_host_check
+            || glocal_pki::names_host(leaf, host)
+            || (self.is_pinned(leaf) && pinned::has_common_name(leaf, &host.to_str()))
     }
 
     /// Returns the reason to refuse a chain, whatever its host is.
     fn flaw_of(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
         let ca = self.wording.ca;
+        if let Some(leaf) = chain.first().filter(|leaf| self.is_pinned(leaf)) {
+            return flaw_of_dates(leaf, now);
+        }
         let roots = match &self.trusted {
             Trusted::Authorities(roots) => roots,
             Trusted::Servers(servers) => {
@@ -52,13 +83,16 @@ impl DatabaseVerifier {
                 else {
                     return Some(format!("{ca} has neither this certificate nor a CA"));
                 };
-                let is_valid = certificate_facts(leaf)
-                    .is_ok_and(|facts| check_dates(facts.not_before, facts.not_after, now).is_ok());
-                return (!is_valid).then(|| "it has expired, or is not valid yet".to_owned());
+                return flaw_of_dates(leaf, now);
             }
         };
         let reason = match glocal_pki::verify_foreign_server(roots, chain, now).err()? {
             Deny::CertUntrusted => return Some(format!("no CA in {ca} has issued it")),
+            Deny::CertUsage | Deny::CertMalformed if self.leniency.pins_any_form => {
+                return Some(format!(
+                    "it is no server certificate of X.509 version 3 with CA:FALSE; to trust it anyway, put it into {ca}"
+                ));
+            }
             Deny::CertUsage => "it is not for servers, or it is that of a CA; let the CA issue one with CA:FALSE",
             Deny::CertMalformed => "it cannot be parsed; it must have X.509 version 3, with a subjectAltName",
             reason => glocal_pki::refusal_text(reason),
@@ -67,12 +101,22 @@ impl DatabaseVerifier {
     }
 }
 
+fn flaw_of_dates(leaf: &CertificateDer<'_>, now: UnixTime) -> Option<String> {
+    let is_valid =
+        certificate_facts(leaf).is_ok_and(|facts| check_dates(facts.not_before, facts.not_after, now).is_ok());
+    (!is_valid).then(|| "it has expired, or is not valid yet".to_owned())
+}
+
+fn listed_in(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
+    let decoded = pem::certificates(text).map_err(|error| Flaw::NotPem(error.to_string()))?;
+    let listed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(decoded.as_bytes()).collect();
+    listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))
+}
+
 /// Reads a list of CAs, as providers and operating systems hand them out. Only the size of the file limits it. Such a list can have
 /// entries that are of no use here, so one usable CA is enough. A file without any CA has the certificates of the servers.
 fn trusted_by(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
-    let decoded = pem::certificates(text).map_err(|error| Flaw::NotPem(error.to_string()))?;
-    let listed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(decoded.as_bytes()).collect();
-    let mut listed = listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))?;
+    let mut listed = listed_in(text)?;
     if !listed.is_empty() && listed.iter().all(|one| certificate_facts(one).is_ok_and(|facts| !facts.authority)) {
         return Ok(Trusted::Servers(listed));
     }
@@ -118,14 +162,42 @@ impl ServerCertVerifier for DatabaseVerifier {
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         let now = UnixTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         let reason = match self.flaw_of(&chain, now) {
-            None if glocal_pki::names_host(end_entity, host) => return Ok(ServerCertVerified::assertion()),
+            None if self.accepts_host(end_entity, host) => return Ok(ServerCertVerified::assertion()),
             None => {
-                format!("it is not for this host; {} must name the host as a subjectAltName does", self.wording.url)
+                let Wording { url, skip_host_check, .. } = self.wording;
+                let waiver = skip_host_check.map(|setting| format!(", or add {setting}")).unwrap_or_default();
+                format!("it is not for this host; {url} must name the host as a subjectAltName does{waiver}")
             }
             Some(reason) => reason,
         };
         Err(Error::General(format!("the server's certificate is refused: {reason}")))
     }
 
-    handshake_signatures!();
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, cert, dss, &signature_algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        // rustls cannot take the key from a certificate of X.509 version 1.
+        if self.is_pinned(cert)
+            && let Some(key) = pinned::public_key(cert)
+        {
+            return verify_tls13_signature_with_raw_key(message, &key, dss, &signature_algorithms());
+        }
+        verify_tls13_signature(message, cert, dss, &signature_algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        signature_algorithms().supported_schemes()
+    }
 }

@@ -294,13 +294,18 @@ fn client_config(
     Ok(config)
 }
 
-/// Configures connections to the database of a cell. `identity` is for a server that demands a client certificate.
+/// Configures connections to a database. `identity` is for a server that demands a client certificate.
 pub(crate) fn database_client_config(
     verifier: DatabaseVerifier,
     identity: Option<rustls::sign::CertifiedKey>,
 ) -> Result<rustls::ClientConfig, TlsError> {
-    let builder = rustls::ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
+    let (provider, versions) = if verifier.leniency.allows_tls12 {
+        (provider_with_tls12(), vec![&TLS13, &TLS12])
+    } else {
+        (provider(), vec![&TLS13])
+    };
+    let builder = rustls::ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&versions)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match identity {

@@ -21,11 +21,22 @@ const FORM: &str = "write it as postgresql://ROLE@HOST:PORT/DATABASE";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseUrl {
     pub(super) role: String,
-    /// Servers of which one accepts writes.
+    /// Servers of which one accepts writes. A name that begins with `/` is the directory of a Unix socket.
     pub(super) hosts: Vec<(String, u16)>,
     pub(super) database: String,
     /// True with `channel_binding=require`.
     pub(super) binds_channel: bool,
+    /// Parameters that a cell does not accept.
+    pub(super) guest: Option<Box<GuestSettings>>,
+}
+
+/// Parameters that only a forward accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct GuestSettings {
+    /// True with `sslmode=disable`. Only loopback addresses are then dialled.
+    pub(super) is_plain: bool,
+    pub(super) options: Option<String>,
+    pub(super) application_name: Option<String>,
 }
 
 /// Mistake in the URL of a database. Its text is the rest of a sentence, and never repeats the URL, which may contain a password.
@@ -62,43 +73,47 @@ impl DatabaseUrl {
     /// # Errors
     /// [`UrlError`].
     pub fn parse(text: &str) -> Result<Self, UrlError> {
-        Self::parse_with(text, &Wording::CELL)
+        let (front, parameters) = split(text, &Wording::CELL)?;
+        for parameter in &parameters {
+            check_parameter(parameter, &Wording::CELL)?;
+        }
+        let config: tokio_postgres::Config = front.parse().map_err(|_| UrlError::Malformed)?;
+        let hosts = config.get_hosts().iter().zip(config.get_ports().iter().copied());
+        let url = Self::new(config.get_user(), hosts, config.get_dbname(), &parameters)?;
+        if url.hosts.iter().any(|(host, _)| is_socket(host)) {
+            return Err(UrlError::Lacks("host"));
+        }
+        Ok(url)
     }
 
-    /// Works as [`Self::parse`], with other names in its errors.
-    ///
-    /// # Errors
-    /// [`UrlError`].
-    pub fn parse_with(text: &str, wording: &'static Wording) -> Result<Self, UrlError> {
-        if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
-            return Err(UrlError::Scheme);
-        }
-        if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
-            return Err(UrlError::Password(wording));
-        }
-        let (text, parameters) = text.split_once('?').unwrap_or((text, ""));
-        let mut binds_channel = false;
-        for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
-            check_parameter(parameter, wording)?;
-            binds_channel |= parameter == "channel_binding=require";
-        }
-        let config: tokio_postgres::Config = text.parse().map_err(|_| UrlError::Malformed)?;
-        let role = config.get_user().filter(|role| !role.is_empty()).ok_or(UrlError::Lacks("role"))?;
-        let database = config.get_dbname().ok_or(UrlError::Lacks("database"))?;
-        let mut hosts = Vec::new();
-        for (host, port) in config.get_hosts().iter().zip(config.get_ports()) {
-            match host {
-                Host::Tcp(name) if !name.is_empty() => hosts.push((name.clone(), *port)),
-                _ => return Err(UrlError::Lacks("host")),
-            }
-        }
-        if hosts.is_empty() {
+    pub(super) fn new<'h>(
+        role: Option<&str>,
+        hosts: impl Iterator<Item = (&'h Host, u16)>,
+        database: Option<&str>,
+        parameters: &[&str],
+    ) -> Result<Self, UrlError> {
+        let role = role.filter(|role| !role.is_empty()).ok_or(UrlError::Lacks("role"))?;
+        let database = database.ok_or(UrlError::Lacks("database"))?;
+        let name_of = |host: &Host| match host {
+            Host::Tcp(name) => name.clone(),
+            Host::Unix(directory) => directory.display().to_string(),
+        };
+        let hosts: Vec<_> = hosts.map(|(host, port)| (name_of(host), port)).collect();
+        if hosts.is_empty() || hosts.iter().any(|(host, _)| host.is_empty()) {
             return Err(UrlError::Lacks("host"));
         }
         if hosts.len() > DATABASE_HOSTS_MAX {
             return Err(UrlError::TooManyHosts);
         }
-        Ok(Self { role: role.to_owned(), hosts, database: database.to_owned(), binds_channel })
+        let binds_channel = parameters.contains(&"channel_binding=require");
+        Ok(Self { role: role.to_owned(), hosts, database: database.to_owned(), binds_channel, guest: None })
+    }
+
+    /// Returns false for Unix sockets, and for `sslmode=disable`. The URL of a cell always uses TLS.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        let is_plain = self.guest.as_ref().is_some_and(|guest| guest.is_plain);
+        !is_plain && !self.hosts.iter().all(|(host, _)| is_socket(host))
     }
 
     /// Returns the hosts and the database, without the role.
@@ -109,8 +124,20 @@ impl DatabaseUrl {
     }
 }
 
+/// Checks that a text is a URL without a password. Returns the part before the `?`, and the parameters.
+pub(super) fn split<'t>(text: &'t str, wording: &'static Wording) -> Result<(&'t str, Vec<&'t str>), UrlError> {
+    if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
+        return Err(UrlError::Scheme);
+    }
+    if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
+        return Err(UrlError::Password(wording));
+    }
+    let (front, parameters) = text.split_once('?').unwrap_or((text, ""));
+    Ok((front, parameters.split('&').filter(|parameter| !parameter.is_empty()).collect()))
+}
+
 /// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed list.
-fn check_parameter(parameter: &str, wording: &'static Wording) -> Result<(), UrlError> {
+pub(super) fn check_parameter(parameter: &str, wording: &'static Wording) -> Result<(), UrlError> {
     let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     let name_it_in = |setting: &str| format!("remove it, and name the file in {setting}");
     let advice: &str = match (name, value) {
@@ -144,6 +171,10 @@ impl fmt::Display for DatabaseUrl {
     }
 }
 
+pub(super) fn is_socket(host: &str) -> bool {
+    host.starts_with('/')
+}
+
 pub(super) fn show_host(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
@@ -171,6 +202,12 @@ impl fmt::Debug for Database {
 }
 
 impl Database {
+    /// Returns the means to connect with a URL that [uses no TLS](DatabaseUrl::uses_tls). Any other URL fails to connect.
+    #[must_use]
+    pub fn without_tls(url: DatabaseUrl, password_file: Option<PathBuf>, wording: &'static Wording) -> Self {
+        Self { url, password_file, tls: Arc::new(move || Err(format!("TLS needs {}", wording.ca))), wording }
+    }
+
     /// Reads the password, if there is a file for it.
     ///
     /// # Errors

@@ -14,10 +14,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustls::AlertDescription;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Runtime;
+use tokio_postgres::config::SslMode;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::Type;
-use tokio_postgres::{AsyncMessage, Client, Config, Socket};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::failure::{Failure, explain_login};
@@ -40,7 +43,8 @@ pub(super) fn look_up(host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> Re
 /// Settings of a connection.
 pub(super) struct Login {
     pub(super) config: Config,
-    pub(super) tls: MakeRustlsConnect,
+    /// `None` if the URL uses no TLS.
+    pub(super) tls: Option<MakeRustlsConnect>,
     pub(super) wording: &'static Wording,
 }
 
@@ -121,11 +125,11 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects to one address of a host, if the server there accepts writes.
+    /// Connects to one address of a host, if the server there accepts writes. A Unix socket has no address.
     pub(super) fn open(
         login: &Login,
-        host: &str,
-        address: SocketAddr,
+        host: &(String, u16),
+        address: Option<SocketAddr>,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<Self, Failure> {
         let driver = Driver::new()?;
@@ -154,16 +158,50 @@ impl Connection {
 
 async fn connect(
     login: &Login,
-    host: &str,
-    address: SocketAddr,
+    (host, port): &(String, u16),
+    address: Option<SocketAddr>,
     progress: &Progress,
     has_skipped_standby: Arc<AtomicBool>,
 ) -> Result<Client, Failure> {
     let mut config = login.config.clone();
-    config.host(host).hostaddr(address.ip()).port(address.port());
+    config.host(host).port(address.map_or(*port, |address| address.port()));
+    let ip = address.map(|address| address.ip());
+    if let Some(ip) = ip {
+        config.hostaddr(ip);
+    }
     config.keepalives_idle(SILENCE).keepalives_interval(SILENCE).tcp_user_timeout(2 * SILENCE);
-    let connected = config.connect(Watched(login.tls.clone(), progress)).await;
-    let (client, mut socket) = connected.map_err(|error| refusal(error, login, progress.step()))?;
+    let connected = match (&login.tls, ip) {
+        (Some(tls), Some(_)) => {
+            config.connect(Watched(tls.clone(), progress)).await.map(|parts| serve(parts, has_skipped_standby))
+        }
+        (None, Some(ip)) if !ip.is_loopback() => {
+            return Err(Failure::unsent("plain text is allowed only to a loopback address".to_owned()));
+        }
+        _ => {
+            progress.begin(Step::Login);
+            config.ssl_mode(SslMode::Disable).connect(NoTls).await.map(|parts| serve(parts, has_skipped_standby))
+        }
+    };
+    let client = connected.map_err(|error| {
+        let login_code = error.code().cloned();
+        Failure { login_code, ..refusal(error, login, progress.step()) }
+    })?;
+
+    progress.begin(Step::Greeting);
+    let tcp_port = address.map(|address| i32::from(address.port()));
+    let rows = client.query_typed(statement::GREETING, &[(&ip, Type::INET), (&tcp_port, Type::INT4)]).await?;
+    if rows.first().is_some_and(|row| matches!(row.try_get::<_, &str>(0), Ok("off"))) {
+        return Ok(client);
+    }
+    let text = "the database does not allow writes: it is a standby, or default_transaction_read_only is on";
+    Err(Failure { login_code: Some(SqlState::READ_ONLY_SQL_TRANSACTION), ..Failure::unsent(text.to_owned()) })
+}
+
+/// Spawns the task that serves the socket of a new connection.
+fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    (client, mut socket): (Client, tokio_postgres::Connection<Socket, T>),
+    has_skipped_standby: Arc<AtomicBool>,
+) -> Client {
     tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|cx| socket.poll_message(cx)).await {
             if matches!(message, AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN")) {
@@ -171,28 +209,26 @@ async fn connect(
             }
         }
     });
-
-    progress.begin(Step::Greeting);
-    let rows = client
-        .query_typed(statement::GREETING, &[(&address.ip(), Type::INET), (&i32::from(address.port()), Type::INT4)])
-        .await?;
-    if rows.first().is_some_and(|row| matches!(row.try_get::<_, &str>(0), Ok("off"))) {
-        return Ok(client);
-    }
-    let text = "the database does not allow writes: it is a standby, or default_transaction_read_only is on";
-    Err(Failure::unsent(text.to_owned()))
+    client
 }
 
 /// Adds the next step to an error of the handshake or the login.
 fn refusal(error: tokio_postgres::Error, login: &Login, step: Step) -> Failure {
-    if let Some(text) = error.as_db_error().and_then(|answer| explain_login(answer, login.wording)) {
+    if let Some(text) = error.as_db_error().and_then(|answer| explain_login(answer, login.wording, login.tls.is_some()))
+    {
         return Failure::unsent(text);
     }
-    let Wording { password_file, certificate, key_file, .. } = login.wording;
+    let Wording { password_file, certificate, key_file, tls12, .. } = login.wording;
     let of_socket = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     let of_tls = of_socket.and_then(io::Error::get_ref).and_then(|source| source.downcast_ref::<rustls::Error>());
     let is_own = of_socket.is_none() && error.as_db_error().is_none() && !error.is_closed();
     let advice = match of_tls {
+        Some(
+            rustls::Error::AlertReceived(AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure)
+            | rustls::Error::PeerIncompatible(_),
+        ) if step == Step::Tls => {
+            tls12.map(|setting| format!("; a server without TLS 1.3 needs {setting}")).unwrap_or_default()
+        }
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
             format!("; the server demands a client certificate: set {certificate} and {key_file}")
         }

@@ -16,17 +16,19 @@ pub(super) struct Failure {
     pub(super) code: Option<SqlState>,
     /// The server's error itself.
     pub(super) answer: Option<Box<DbError>>,
+    /// Code with which a server has refused the connection. It does not affect retries.
+    pub(super) login_code: Option<SqlState>,
     /// True if the statement may have had its effect, or may still have it.
     pub(super) is_in_doubt: bool,
 }
 
 impl Failure {
     pub(super) const fn unsent(text: String) -> Self {
-        Self { text, code: None, answer: None, is_in_doubt: false }
+        Self { text, code: None, answer: None, login_code: None, is_in_doubt: false }
     }
 
     pub(super) fn in_doubt(text: &str) -> Self {
-        Self { text: text.to_owned(), code: None, answer: None, is_in_doubt: true }
+        Self { text: text.to_owned(), code: None, answer: None, login_code: None, is_in_doubt: true }
     }
 
     /// Returns true if the term of the statement is over, or if the database has lost commits.
@@ -59,6 +61,7 @@ impl From<tokio_postgres::Error> for Failure {
             text: explain(answer),
             code: Some(answer.code().clone()),
             answer: Some(Box::new(answer.clone())),
+            login_code: None,
             is_in_doubt: !is_rolled_back,
         }
     }
@@ -90,13 +93,17 @@ fn explain(error: &DbError) -> String {
 }
 
 /// Returns the server's message with the next step, if it has refused a login.
-pub(super) fn explain_login(error: &DbError, wording: &Wording) -> Option<String> {
+pub(super) fn explain_login(error: &DbError, wording: &Wording, has_tls: bool) -> Option<String> {
     let Wording { url, password_file, certificate, key_file, .. } = wording;
     let advice = match *error.code() {
         SqlState::INVALID_PASSWORD => format!("check the role in {url}, and the content of {password_file}"),
         // One code stands for all refusals of a login. The server's function tells them apart in every language.
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => match error.routine() {
             Some("InitializeSessionUserId") => format!("the role in {url} must exist, and needs LOGIN"),
+            _ if !has_tls => {
+                "the role needs a 'local' or 'host' line in pg_hba.conf; 'peer' needs a system user of the role's name"
+                    .to_owned()
+            }
             Some("auth_failed") => {
                 "check pg_hba.conf; a client certificate needs the role as its common name".to_owned()
             }

@@ -12,7 +12,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::address::{Database, show_host};
+use super::address::{Database, is_socket, show_host};
 use super::connection::{Connection, Login, look_up};
 use super::failure::Failure;
 use super::schema::{self, Schema};
@@ -183,22 +183,27 @@ impl Pool {
         let hosts = &self.database.url.hosts;
         let first = self.known.lock().host;
         let mut reasons = Vec::new();
-        for (position, (host, port)) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
+        let mut login_code = None;
+        for (position, server @ (host, port)) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
             let name = show_host(host, *port);
             let addresses = self.addresses(host, *port, &is_wanted).unwrap_or_else(|failure| {
                 reasons.push(format!("{name}: {}", failure.text));
                 Vec::new()
             });
             for address in addresses {
-                match Connection::open(&login, host, address, &is_wanted) {
+                match Connection::open(&login, server, address, &is_wanted) {
                     Ok(connection) => {
                         let mut known = self.known.lock();
                         known.host = position;
-                        known.address = Some(address);
+                        known.address = address;
                         return Ok(connection);
                     }
-                    Err(failure) if address.to_string() == name => reasons.push(format!("{name}: {}", failure.text)),
-                    Err(failure) => reasons.push(format!("{name} at {}: {}", address.ip(), failure.text)),
+                    Err(failure) => {
+                        let resolved = address.filter(|address| address.to_string() != name);
+                        let at = resolved.map(|address| format!(" at {}", address.ip())).unwrap_or_default();
+                        reasons.push(format!("{name}{at}: {}", failure.text));
+                        login_code = login_code.or(failure.login_code);
+                    }
                 }
                 if !is_wanted() {
                     break;
@@ -207,16 +212,23 @@ impl Pool {
         }
         // The text stays the same in whatever order the hosts were tried.
         reasons.sort();
-        Err(Failure::unsent(format!("no connection to the database: {}", reasons.join("; "))))
+        let text = format!("no connection to the database: {}", reasons.join("; "));
+        Err(Failure { login_code, ..Failure::unsent(text) })
     }
 
     fn login(&self) -> Result<Login, Failure> {
         let Database { url, tls, wording, .. } = &self.database;
-        let tls = MakeRustlsConnect::new(tls().map_err(Failure::unsent)?);
+        let tls = if url.uses_tls() { Some(MakeRustlsConnect::new(tls().map_err(Failure::unsent)?)) } else { None };
         let mut config = tokio_postgres::Config::new();
         config.user(&url.role).dbname(&url.database).application_name("glocal").ssl_mode(SslMode::Require);
         if let Some(password) = self.database.password().map_err(|error| Failure::unsent(error.report()))? {
             config.password(&*password);
+        }
+        if let Some(options) = url.guest.as_ref().and_then(|guest| guest.options.as_ref()) {
+            config.options(options);
+        }
+        if let Some(name) = url.guest.as_ref().and_then(|guest| guest.application_name.as_ref()) {
+            config.application_name(name);
         }
         if url.binds_channel {
             config.channel_binding(ChannelBinding::Require);
@@ -224,12 +236,21 @@ impl Pool {
         Ok(Login { config, tls, wording })
     }
 
-    fn addresses(&self, host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> Result<Vec<SocketAddr>, Failure> {
+    /// Returns the addresses to try. A Unix socket is one attempt without an address.
+    fn addresses(
+        &self,
+        host: &str,
+        port: u16,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<Vec<Option<SocketAddr>>, Failure> {
+        if is_socket(host) {
+            return Ok(vec![None]);
+        }
         let mut addresses = look_up(host, port, is_wanted)?;
         let known = self.known.lock();
         #[cfg(test)]
         addresses.splice(..0, known.first_addresses.iter().copied());
         addresses.sort_by_key(|address| Some(*address) != known.address);
-        Ok(addresses)
+        Ok(addresses.into_iter().map(Some).collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio_postgres::error::DbError;
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{Client, Row};
 
 use super::address::Database;
@@ -24,6 +24,9 @@ pub enum SessionError {
     /// There is no connection, or no answer. The text has the next step.
     #[error("{0}")]
     Unanswered(String),
+    /// A server has refused the connection with this code. The text has the next step.
+    #[error("{0}")]
+    NotAdmitted(String, SqlState),
     /// The server has answered with an error.
     #[error("{}", .0.message())]
     Refused(Box<DbError>),
@@ -52,19 +55,6 @@ impl Session {
         self.run(async |client| client.execute_typed(sql, values).await)
     }
 
-    /// Runs one statement, and undoes it.
-    ///
-    /// # Errors
-    /// [`SessionError`].
-    pub fn rehearse(&self, sql: &str, values: &Parameters<'_>) -> Result<(), SessionError> {
-        self.run(async |client| {
-            client.batch_execute("BEGIN").await?;
-            let result = client.execute_typed(sql, values).await;
-            client.batch_execute("ROLLBACK").await?;
-            result.map(drop)
-        })
-    }
-
     /// Runs several statements.
     ///
     /// # Errors
@@ -75,9 +65,10 @@ impl Session {
 
     fn run<T>(&self, work: impl AsyncFn(&Client) -> Result<T, tokio_postgres::Error>) -> Result<T, SessionError> {
         let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age < STATEMENT_WAIT };
-        self.0.run(&policy, work).map_err(|Failure { text, answer, .. }| match answer {
-            Some(answer) => SessionError::Refused(answer),
-            None => SessionError::Unanswered(text),
+        self.0.run(&policy, work).map_err(|Failure { text, answer, login_code, .. }| match (answer, login_code) {
+            (Some(answer), _) => SessionError::Refused(answer),
+            (None, Some(code)) => SessionError::NotAdmitted(text, code),
+            (None, None) => SessionError::Unanswered(text),
         })
     }
 }

@@ -15,6 +15,10 @@ pub struct Wording {
     pub certificate: &'static str,
     /// Setting with the file of its key.
     pub key_file: &'static str,
+    /// Setting that skips the check of the host name, if the program has one.
+    pub skip_host_check: Option<&'static str>,
+    /// Setting that allows TLS 1.2, if the program has one.
+    pub tls12: Option<&'static str>,
 }
 
 impl Wording {
@@ -26,5 +30,7 @@ impl Wording {
         password_file: "stream_store_password_file",
         certificate: "stream_store_client_certificate",
         key_file: "stream_store_client_key_file",
+        skip_host_check: None,
+        tls12: None,
     };
 }

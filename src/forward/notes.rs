@@ -1,0 +1,72 @@
+//! Tells the stream's store why the forward waits, so that `glocal status` can name the cause.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use glocal_client::{Class, Client, Publish};
+use glocal_core::jetstream::forward::{NO_NOTE, NOTE_HEADER, NOTE_LIFE_MS, Note};
+use tokio::time::{sleep, timeout};
+
+use crate::consumer::{Wanted, is_tracked, streams_at};
+use crate::end::End;
+use crate::log::Log;
+
+/// Interval at which a note is repeated, so that it does not expire.
+const REPEAT: Duration = Duration::from_millis(NOTE_LIFE_MS / 4);
+/// Shortest interval between two notes.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Sender of the notes for one consumer. A lost note is no error: the store's alarms do not depend on it.
+pub(crate) struct Notes<'f> {
+    from: &'f End<'f>,
+    log: &'f Log<'f>,
+    site: Option<String>,
+    stream: String,
+    consumer: String,
+    sent: Cell<Option<Note>>,
+}
+
+impl<'f> Notes<'f> {
+    pub(crate) fn new(from: &'f End<'f>, wanted: &Wanted, log: &'f Log<'f>) -> Self {
+        let Wanted { site, stream, name, .. } = wanted;
+        Self { from, log, site: site.clone(), stream: stream.clone(), consumer: name.clone(), sent: Cell::new(None) }
+    }
+
+    /// Sends each change, and repeats the note while the forward waits. A healthy forward sends nothing.
+    pub(crate) async fn run(&self) -> Infallible {
+        loop {
+            let _ = timeout(REPEAT, self.log.note_changed()).await;
+            self.refresh().await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Repeats or withdraws the note, if there is or was one.
+    pub(crate) async fn refresh(&self) {
+        if self.log.note().is_none() && self.sent.get().is_none() {
+            return;
+        }
+        let Some(client) = self.from.connected() else { return };
+        let Ok(streams) = streams_at(&client, self.site.as_deref()) else { return };
+        // A note must not mark the consumer of a worker, and would count as a dropped message while the store is away.
+        let info = streams.consumer_info(&self.stream, &self.consumer).await;
+        if info.is_ok_and(|info| is_tracked(&info)) {
+            self.send(&client).await;
+        }
+    }
+
+    /// Sends the current note. This also marks a declared consumer as that of a forward.
+    pub(crate) async fn send(&self, client: &Client) {
+        let Ok(streams) = streams_at(client, self.site.as_deref()) else { return };
+        let subject = streams.api_subject(&format!("CONSUMER.MSG.NEXT.{}.{}", self.stream, self.consumer));
+        let mut publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, "") };
+        let note = self.log.note();
+        let value = note.map_or_else(|| NO_NOTE.to_owned(), |note| note.to_string());
+        // The value has only letters, digits and spaces, so adding it cannot fail.
+        let _ = publish.headers.add(NOTE_HEADER, &value);
+        if client.publish_with(publish).await.is_ok() {
+            self.sent.set(note);
+        }
+    }
+}
