@@ -60,6 +60,9 @@ catalogue! {
     /// A flat name on a broker with `strict = true`. Write `inbox.<region>.<client>` instead of `<region>_<client>`, and
     /// `T.<tenant>.<class>.<name>` for names of another tenant.
     FlatName = "flat-name", "flat name in strict mode";
+    /// A subscription with a flat name has ended, because the broker changed to `tenant_namespacing = true`, which does not map
+    /// flat names. Set `transition = true` until no client uses them, and subscribe again.
+    FlatNameUnmapped = "flat-name-unmapped", "flat names are no longer mapped; set transition = true at the broker";
     /// The flat name could be the inbox of two clients, because regions and clients contain `_`. Write `inbox.<region>.<client>`.
     AmbiguousFlatName = "ambiguous-flat-name", "flat name could mean two inboxes";
     /// Names that all tenants share take `live` and `tele` only. Otherwise, subscribers of one tenant could delay publishers of

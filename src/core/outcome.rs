@@ -79,6 +79,7 @@ impl Outcome {
             // Names and rules.
             D::NoDestination | D::MalformedName | D::CompositeDestination | D::UnknownClass => Self::Expected,
             D::CrossTenant | D::AllTenants | D::InboxOwner | D::OutsideTenant | D::FlatName => Self::Expected,
+            D::FlatNameUnmapped => Self::Expected,
             D::AmbiguousFlatName | D::SharedClass | D::ReplyOwner | D::AdvisoryWrite | D::HomeOnly => Self::Expected,
             D::DenyList | D::NotInAllowList | D::EdgeTenant | D::SealedElsewhere | D::Role => Self::Expected,
             D::NotAStore | D::ReservedTopic | D::ReservedProperty | D::NotAdministrator => Self::Expected,

@@ -237,15 +237,18 @@ impl Naming {
     /// Checks that a subscription, possibly an older one, does not depend on a mapping that this mode does not have.
     ///
     /// # Errors
-    /// [`Deny::FlatName`].
+    /// [`Deny::FlatName`] in strict mode, and [`Deny::FlatNameUnmapped`] in the default mode.
     pub(crate) fn check_form(&self, filter: &Filter) -> Result<(), Deny> {
         let is_mapped = match filter.form() {
             NameForm::Raw | NameForm::Qualified => false,
             NameForm::Flat => filter.raw().inbox_owner().is_some(),
             NameForm::Classless => true,
         };
-        let maps = matches!(self.mode, NamingMode::Flat | NamingMode::Transition);
-        if is_mapped && !maps { Err(Deny::FlatName) } else { Ok(()) }
+        match self.mode {
+            NamingMode::Strict if is_mapped => Err(Deny::FlatName),
+            NamingMode::Namespaced if is_mapped => Err(Deny::FlatNameUnmapped),
+            _ => Ok(()),
+        }
     }
 }
 

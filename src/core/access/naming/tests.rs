@@ -194,7 +194,11 @@ fn subscriptions_with_mapped_names_end_with_the_mapping() {
     let subscribe = |text: &str| flat.translate(&alice, None, text.as_bytes()).unwrap().filter(alice.tenant()).unwrap();
     let inbox = subscribe("region-a_alice");
     let orders = subscribe("acme.orders");
-    for (mode, result) in [(NamingMode::Transition, Ok(())), (NamingMode::Strict, Err(Deny::FlatName))] {
+    for (mode, result) in [
+        (NamingMode::Transition, Ok(())),
+        (NamingMode::Strict, Err(Deny::FlatName)),
+        (NamingMode::Namespaced, Err(Deny::FlatNameUnmapped)),
+    ] {
         let later = policy(mode);
         assert_eq!(later.authorize(&alice, Read(inbox.clone())).map(drop), result);
         assert_eq!(later.authorize(&alice, Read(orders.clone())).map(drop), Ok(()));
