@@ -61,7 +61,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
              stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
   devices    devices with passwords work through 'glocal proxy', also in Chromium and beside a flood; with 5,000 of them it keeps its bounds
-             (run/tests/mqtt_proxy_test.sh). RSA, requests and PKCS #12 connect with OpenSSL and Java (run/tests/device_keys_test.sh; 5 min)
+             (run/tests/mqtt_proxy_test.sh). RSA, requests and PKCS #12 connect with OpenSSL and Java (run/tests/device_keys_test.sh; 5 min).
+             The manual's template for Vault gives a certificate that brokers admit (run/tests/own_ca_test.sh)
   usage      the usage of twelve tenants is exact through kills, restores and wrong clocks, and a large month is listed in time
              (run/tests/usage_test.sh). An export and an import of 300 MB survive kills (run/tests/export_test.sh --large), and
              change nothing that a client can observe (run/tests/round_trip_test.sh, with 20 seeds; 15 min in all)
@@ -337,6 +338,8 @@ part_devices() {
     run/tests/mqtt_proxy_test.sh || failed=1
     run/tests/mqtt_proxy_test.sh --bench 5000 || failed=1
     run/tests/device_keys_test.sh || failed=1
+    prepare own_ca_test.sh vault || return 1
+    run/tests/own_ca_test.sh || failed=1
     return "$failed"
 }
 

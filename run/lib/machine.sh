@@ -22,7 +22,7 @@ declare -A PACKAGES=(
 # Services that these packages enable.
 SERVICES=(haproxy mosquitto nginx pgbouncer postgresql squid)
 # Versions on conda-forge of the commands that Debian 12 lacks. They are installed below TOOLS_DIR, which needs no root.
-declare -A CONDA_VERSIONS=([actionlint]=1.7.12 [cargo-deny]=0.19.0 [docker-compose]=5.5.1 [mdbook]=0.5.2)
+declare -A CONDA_VERSIONS=([actionlint]=1.7.12 [cargo-deny]=0.19.0 [docker-compose]=5.5.1 [mdbook]=0.5.2 [vault]=2.0.1)
 # Rust on conda-forge that has a standard library for both processors.
 CROSS_RUST_VERSION=1.94.0
 TOOLS_DIR=$(realpath -m "$TARGET_DIR/tools")
@@ -42,6 +42,7 @@ declare -A ADVICE=(
     [user_namespaces]='allow user namespaces: unshare -Urm'
     [tun]='the device /dev/net/tun: modprobe tun'
     [actionlint]='install it, or micromamba'
+    [vault]='install it, or micromamba'
     [cargo-deny]='cargo install --locked cargo-deny, or install micromamba'
     [docker-compose]='install version 2 or newer under this name, or micromamba'
     [mdbook]='cargo install --locked mdbook, or install micromamba'

@@ -232,7 +232,8 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         stream.set_nodelay(true)?;
         stream.peek(&mut [0]).await?;
         place.on_data();
-        tls.accept(stream).await
+        let accepted = tls.accept(stream).await;
+        accepted.inspect_err(|error| controller.context.trust().refusals().log_incompatible(error, place.remote()))
     };
     let Ok(Ok(stream)) = place.step(timeout, handshake).await else {
         return controller.context.controller.enrolment.refused.add(1);

@@ -8,7 +8,7 @@ use glocal_core::access::identity::{LeafName, Principal, Role, leaf_name};
 use glocal_core::deny::Deny;
 use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
-use glocal_pki::{Roots, Usage, VerifiedChain};
+use glocal_pki::{CaAdvice, OwnCaIndex, Roots, Usage, VerifiedChain};
 use glocal_wire::bundle::Envelope;
 use rustls_pki_types::CertificateDer;
 use x509_parser::x509::X509Version;
@@ -54,6 +54,17 @@ impl Explanation {
 
     fn pass(&mut self, name: &'static str, text: impl Into<String>) {
         self.steps.push(Step { name, passed: true, text: text.into(), deny: None });
+    }
+
+    /// Adds advice to the last step, unless the certificate was refused for another reason.
+    fn with_advice(mut self, advice: Option<CaAdvice>) -> Self {
+        let is_relevant = self.is_admitted() || self.deny() == Some(Deny::IssuerBinding);
+        if let (Some(step), Some(advice)) = (self.steps.last_mut(), advice)
+            && is_relevant
+        {
+            step.text = format!("{}; {advice}", step.text);
+        }
+        self
     }
 
     fn fail(mut self, name: &'static str, text: impl Into<String>, deny: Option<Deny>) -> Self {
@@ -136,7 +147,11 @@ fn decide(
     }
     answer.pass("chain", path);
     match checked {
-        Ok(checked) => admission(answer, verified, &checked, now),
+        Ok(checked) => {
+            let index = verified.is_by_own_ca().then(|| OwnCaIndex::new(&checked));
+            let advice = index.and_then(|index| index.advice(&checked, presented, now));
+            admission(answer, verified, &checked, now).with_advice(advice)
+        }
         Err(error) => answer.fail("bundle", error.to_string(), None),
     }
 }
@@ -157,17 +172,8 @@ fn own_ca_hint(presented: &[CertificateDer<'_>], deny: Deny, bundle: &Bundle, no
     if deny != Deny::CertUntrusted {
         return None;
     }
-    let has_issued = |cas: Roots| glocal_pki::verify(&cas, presented, Usage::Client, now) != Err(Deny::CertUntrusted);
-    if let Some(section) = bundle.sections().find(|section| Roots::own_cas(section).is_some_and(has_issued)) {
-        let tenant = &section.tenant;
-        // Brokers find the CA by the tenant's name, so they call a leaf with any unreadable name untrusted.
-        let mistake = match name {
-            Ok(_) | Err(Deny::CertNoTenant | Deny::CertAmbiguousTenant | Deny::CertBadTenant) => {
-                format!("so its subject needs exactly one O={tenant}")
-            }
-            Err(reason) => format!("but brokers refuse its names: {} ({})", reason.template(), reason.code()),
-        };
-        return Some(format!("an own CA of tenant '{tenant}' has issued it, {mistake}"));
+    if let Some(advice) = OwnCaIndex::new(bundle).advice(bundle, presented, now) {
+        return Some(advice.to_string());
     }
     let section = bundle.section(name.ok()?.tenant.as_str()).filter(|section| !section.own_cas().is_empty())?;
     Some(format!(
@@ -194,7 +200,6 @@ fn named(name: &LeafName) -> String {
 
 /// Adds the steps that depend on the bundle.
 fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, now: UnixTime) -> Explanation {
-    let is_by_own_ca = verified.is_by_own_ca();
     let VerifiedChain { leaf: name, issuer, fingerprint, .. } = verified;
     let head = bundle.head();
     let fabric = &head.fabric;
@@ -214,7 +219,6 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
     let dates = format!("valid from {} to {}", date(name.not_before), date(name.not_after));
     let kind = if name.node.is_some() { "broker" } else { "client" };
     let region = name.region.as_ref().map_or("-", |r| r.as_str());
-    let rule = if is_by_own_ca { "; the plan must list this very CA in ca, and the OU in regions" } else { "" };
     let tenant = &name.tenant;
     let issued = date(name.not_before);
     // Each step has a text for a success and details for a failure.
@@ -224,7 +228,7 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
         (
             "binding",
             format!("the bundle lets this issuer issue {kind}s of tenant '{tenant}' in region '{region}'"),
-            format!("{kind} of tenant '{tenant}' in region '{region}', signed by {issuer}{rule}"),
+            format!("{kind} of tenant '{tenant}' in region '{region}', signed by {issuer}"),
         ),
         ("revocation", "not revoked".to_owned(), format!("serial {}, valid from {issued}", hex(&name.serial))),
     ];

@@ -9,6 +9,7 @@ mod chain_cache;
 mod credential;
 pub(crate) mod database;
 pub(crate) mod ending;
+mod incompatible;
 mod link;
 mod peer;
 mod provider;
@@ -24,7 +25,7 @@ pub mod tls;
 mod unproved;
 mod verifier;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use glocal_core::access::bundle::{Bundle, Connection};
@@ -33,6 +34,7 @@ use glocal_core::deny::Deny;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
+use glocal_pki::{CaAdvice, OwnCaIndex};
 use rustls_pki_types::CertificateDer;
 
 pub(crate) use credential::Flaw;
@@ -142,6 +144,8 @@ pub struct Trust {
     identity_ends: UnixTime,
     options: TrustOptions,
     cache: Arc<ChainCache>,
+    /// Built at the first refusal that needs it, so that later ones do not search all tenants.
+    own_cas: Arc<OnceLock<OwnCaIndex>>,
     refusals: Arc<Refusals>,
     ending: Arc<Ending>,
     unproved: Arc<Unproved>,
@@ -166,6 +170,7 @@ impl Trust {
             return Err(TrustError::Unchecked(bundle.ordinary_tenants()));
         }
         let mut trust = Self {
+            own_cas: Arc::default(),
             configured_roots: roots,
             roots: used,
             successors: Arc::default(),
@@ -213,6 +218,7 @@ impl Trust {
         let (bundle_since, bundle_age_seconds) =
             if new == old { (self.bundle_since, self.bundle_age_seconds) } else { (Instant::now(), 0) };
         let mut trust = Self {
+            own_cas: Arc::default(),
             roots,
             bundle,
             bundle_since,
@@ -380,6 +386,12 @@ impl Trust {
     /// The reason for a refusal. A bad chain never counts as a missing one.
     pub fn identify_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Principal, Deny> {
         self.client(chain, Connection::New, now)
+    }
+
+    /// Returns the mistake in a refused chain, if a tenant's own CA has issued it.
+    fn own_ca_advice(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<CaAdvice> {
+        let index = self.own_cas.get_or_init(|| OwnCaIndex::new(&self.bundle));
+        index.advice(&self.bundle, chain, now)
     }
 
     /// Returns the principal of an existing client session. It is called after changes and at intervals. The session must

@@ -19,6 +19,7 @@ use webpki::{
     spki_for_anchor,
 };
 
+mod advice;
 pub mod controller;
 mod head;
 mod own_ca;
@@ -27,6 +28,7 @@ pub mod succession;
 pub mod tenant_key;
 pub mod wrap;
 
+pub use advice::{CaAdvice, OwnCaIndex};
 pub use head::{BundleKey, HeadError, verify_head};
 pub use own_ca::verify_client;
 

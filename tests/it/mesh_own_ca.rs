@@ -272,7 +272,7 @@ fn the_usual_mistakes_with_openssl_are_explained() {
         ("ca", "/O=Acme-Inc/CN=carla", CLIENT, "needs exactly one O=tenantA"),
         ("ca", "/CN=carla", CLIENT, "needs exactly one O=tenantA"),
         ("ca", "/O=tenantA/OU=region-a/OU=Machines/CN=carla", CLIENT, "more than one OU or CN (ambiguous-name)"),
-        ("ca", "/O=tenantA/OU=Sales/CN=carla", CLIENT, "the OU in regions"),
+        ("ca", "/O=tenantA/OU=Sales/CN=carla", CLIENT, "subject 'O=tenantA, OU=<region-a or region-b>, CN=carla'"),
         ("ca", CARLA, "basicConstraints=CA:TRUE", "needs one with basicConstraints=CA:FALSE"),
         ("ca", CARLA, broker, "cannot issue brokers"),
         ("unlisted", CARLA, CLIENT, "another CA has issued it"),

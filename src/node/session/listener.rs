@@ -16,7 +16,6 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX, TCP_HANDSHAKE_BYTES};
 use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::native::NativeSession;
-use rustls::PeerIncompatible;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
@@ -139,11 +138,7 @@ async fn tls_handshake(
             if matches!(inner, Some(rustls::Error::NoCertificatesPresented)) {
                 context.trust().refusals().record(Deny::NoCertificate, "client", "-");
             }
-            if let Some(rustls::Error::PeerIncompatible(lack)) = inner
-                && context.logs_unknown_peer()
-            {
-                tracing::warn!(remote = %place.remote(), "connection refused: {}", incompatibility(lack));
-            }
+            context.trust().refusals().log_incompatible(error, place.remote());
         })
     };
     let stream = Box::new(completed(context, place, place.step(timeout, handshake).await)?);
@@ -160,21 +155,6 @@ async fn tls_handshake(
     }
     let principal = identify(context, place, &chain).ok()?;
     Some((stream, chain, principal))
-}
-
-/// Returns what the TLS of a client lacks, with the next step.
-fn incompatibility(lack: &PeerIncompatible) -> String {
-    match lack {
-        PeerIncompatible::ExtendedMasterSecretExtensionRequired => {
-            "the client's TLS 1.2 lacks the extended master secret; mqtt_tls12_without_ems allows that".to_owned()
-        }
-        PeerIncompatible::SupportedVersionsExtensionRequired | PeerIncompatible::Tls12NotOfferedOrEnabled => {
-            "the client has no TLS 1.3; on mqtt_port, mqtt_tls12 allows TLS 1.2".to_owned()
-        }
-        other => format!(
-            "the client needs TLS 1.3, or with mqtt_tls12 TLS 1.2 with ECDHE, ECDSA and an AEAD cipher ({other:?})"
-        ),
-    }
 }
 
 /// Accepts clients over TLS/TCP until the shutdown begins.

@@ -73,7 +73,7 @@ impl PeerVerifier {
             return Ok(());
         };
         let uid = glocal_pki::fingerprint(leaf).uid();
-        trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain));
+        trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain, now));
         if self.is_for_clients() && trust.await_proof(&chain, reason, now) {
             return Ok(());
         }
@@ -93,7 +93,13 @@ impl PeerVerifier {
     }
 
     /// Returns what the log can say about a refused client: its name if the fabric has certified it, or the likely mistake.
-    fn remark(&self, trust: &Trust, reason: Deny, chain: &[CertificateDer<'_>]) -> Option<String> {
+    fn remark(&self, trust: &Trust, reason: Deny, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
+        if self.is_for_clients()
+            && matches!(reason, Deny::CertUntrusted | Deny::IssuerBinding)
+            && let Some(advice) = trust.own_ca_advice(chain, now)
+        {
+            return Some(advice.to_string());
+        }
         match (&self.expected, reason, chain) {
             (Expected::Client | Expected::Device, Deny::CertExpired | Deny::CertRevoked, [leaf, ..]) => {
                 let while_valid = leaf_name(leaf).ok()?.not_before;
