@@ -182,7 +182,7 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
     if options.reconnect.enabled {
         // A command can outlast its certificate. The tasks end with the command's runtime.
         tokio::spawn(glocal_enroll::renew_when_refused(options.clone(), client.events()));
-        tokio::spawn(glocal_enroll::keep_renewed(options));
+        tokio::spawn(super::renewal::keep_renewed(options));
     }
     Ok(client)
 }
@@ -220,7 +220,8 @@ fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<Str
     let chain = options.identity.as_ref()?.chain().ok()?;
     let reason = glocal_core::access::identity::leaf_name(chain.first()?).err()?;
     Some(format!(
-        "no broker accepts this certificate, whoever has issued it: {} ({}); have it issued again",
+        "no broker accepts this certificate, whoever has issued it: {} ({}); have it issued again with the \
+         subject 'O=<tenant>, OU=<region>, CN=<client name>'",
         reason.template(),
         reason.code()
     ))

@@ -13,9 +13,7 @@ use anyhow::Context as _;
 use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::name::{Label, NodeId, TenantId};
-use glocal_devices::{
-    DeviceError, Folder, Form, Forms, assign_requests, enrol_all, prepare, renew_all, unlisted, usable,
-};
+use glocal_devices::{DeviceError, Folder, assign_requests, enrol_all, prepare, renew_all, unlisted, usable};
 use glocal_enroll::Token;
 use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::device::KeyKind;
@@ -25,6 +23,7 @@ use glocal_fabric::words::some;
 
 use self::report::Report;
 use super::control::{WaitArgs, tenant_id};
+use super::forms::FormArgs;
 use super::output::complain;
 use super::runtime::block_on;
 use super::token::{self, Actor, ActorArgs};
@@ -82,12 +81,8 @@ pub(crate) struct Args {
     /// Kind of new keys; ec by default. 'ec' is ECDSA with P-256, and 'rsa' has 2048 bits.
     #[arg(long, value_name = "KIND", value_enum, ignore_case = true)]
     key_type: Option<KeyType>,
-    /// Also writes the files in this form; repeat for more.
-    #[arg(long, value_name = "FORM", value_enum, value_delimiter = ',', ignore_case = true)]
-    form: Vec<FormName>,
-    /// File with the password of PKCS #12 files. By default, each folder gets a random one, in pkcs12.password.
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    forms: FormArgs,
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
@@ -115,27 +110,7 @@ enum KeyType {
     Rsa4096,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum FormName {
-    /// agent.der, agent.key.der, ca.der and root.der.
-    Der,
-    /// agent.p12 and root.p12, with AES.
-    #[value(alias = "p12")]
-    Pkcs12,
-    /// agent.pfx and root.pfx, with triple DES and SHA-1, for old systems.
-    Pkcs12Legacy,
-}
-
 impl Args {
-    fn forms(&self) -> Result<Forms, DeviceError> {
-        let form = |name: &FormName| match name {
-            FormName::Der => Form::Der,
-            FormName::Pkcs12 => Form::Pkcs12,
-            FormName::Pkcs12Legacy => Form::Pkcs12Legacy,
-        };
-        Forms::new(&Vec::from_iter(self.form.iter().map(form)), self.password_file.as_deref())
-    }
-
     fn key_kind(&self) -> Option<KeyKind> {
         Some(match self.key_type? {
             KeyType::Ec => KeyKind::Ec,
@@ -200,7 +175,7 @@ fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Resul
             "nobody was enrolled; correct this, and run the command again",
         )
     };
-    let forms = args.forms().map_err(wrong)?;
+    let forms = args.forms.read().map_err(wrong)?;
     if args.csr.is_some() && forms.need_key() {
         return Err(usage("PKCS #12 needs the key, which stays in a device with --csr", "use --form der, or no form"));
     }

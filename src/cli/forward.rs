@@ -199,7 +199,7 @@ impl Host for Terminal {
     }
 
     fn keep_renewed(&self, options: ConnectOptions) {
-        tokio::spawn(glocal_enroll::keep_renewed(options));
+        tokio::spawn(renewal::keep_renewed(options));
     }
 
     fn after_refusal<'h>(

@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 
 use glocal_client::dial::Proxy;
+use glocal_devices::Forms;
 use glocal_enroll::{Applicant, Token};
 
+use super::forms::FormArgs;
 use super::http_proxy::ProxyArgs;
 use super::installation::DirArgs;
 use super::output::complain;
@@ -26,6 +28,7 @@ Examples:
   glocal join glocal1,hq.example:32020,…           the line from 'glocal token create'
   glocal join - < token.txt                        keeps the token out of the list of processes
   glocal join TOKEN --name press --json | jq .cert
+  glocal join TOKEN --form pkcs12                  also writes key stores for Java
   glocal join TOKEN --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
 
 A client's token gives a context, and PEM files for NATS libraries. A broker's token starts a
@@ -50,6 +53,8 @@ pub(crate) struct Args {
     /// Name of a client's context; the client's name by default.
     #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
     name: Option<String>,
+    #[command(flatten)]
+    forms: FormArgs,
     #[command(flatten)]
     installation: DirArgs,
     /// Only writes the files of a broker.
@@ -82,23 +87,38 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let text = [std::slice::from_ref(&args.token), &args.words].concat().join(" ");
     let token = read_token(&text)?;
     let id = token.secret.id();
+    let forms = args
+        .forms
+        .read()
+        .map_err(|error| usage(error.to_string(), "correct --password-file; the token is not used"))?;
     // A machine that has joined needs no controller to start again.
     if let Ok(installation) = args.installation.installation()
         && broker::has_joined(&installation, &id)
     {
+        refuse_for_broker(&forms)?;
         return broker::start(&installation, &args, false, &[]);
     }
     if let Ok(keys) = keys::Keys::open()
         && let Some(stored) = keys.find(&id, args.name.as_deref())?
     {
-        return agent::show_again(&stored, &args);
+        return agent::show_again(&stored, &args, &forms);
     }
 
     let saved = || args.installation.installation().ok().as_ref().and_then(broker::saved_proxy);
     let proxy = args.proxy.for_join(&token.controller, saved)?;
     let applicant = block_on(patiently(|| Applicant::through(token.clone(), proxy.as_ref())))?;
-    let join = if applicant.purpose().broker { broker::join } else { agent::join };
-    join(&applicant, &id, &args, proxy.as_ref())
+    if applicant.purpose().broker {
+        refuse_for_broker(&forms)?;
+        return broker::join(&applicant, &id, &args, proxy.as_ref());
+    }
+    agent::join(&applicant, &id, &args, &forms, proxy.as_ref())
+}
+
+fn refuse_for_broker(forms: &Forms) -> anyhow::Result<()> {
+    if forms.is_empty() {
+        return Ok(());
+    }
+    Err(usage("--form is for clients, and this is a broker's token", "run the same command without --form"))
 }
 
 /// Returns a warning if the flags of the proxy have no effect, because the command does not change `file`.

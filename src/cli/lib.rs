@@ -33,6 +33,7 @@ mod fabric;
 mod failure;
 mod fields;
 mod first_process;
+mod forms;
 mod forward;
 mod grants;
 mod help;

@@ -8,17 +8,17 @@ use std::time::Duration;
 use glocal_client::ConnectOptions;
 use glocal_devices::update_forms;
 use glocal_enroll::folder::device_options;
-use glocal_enroll::{Chain, Controller, Renewal, keep_renewed, renew, renew_if_needed};
+use glocal_enroll::{Chain, Controller, Renewal, renew, renew_if_needed};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
 use super::context_store::{self, Store, saved_options};
 use super::join::keys::{CERTIFICATE, KEY, Keys, ROOT};
 use super::output::{Out, complain, escape, note};
-use super::renewal::EARLY_PATIENCE;
+use super::renewal::{EARLY_PATIENCE, keep_renewed};
 use super::retry::when_ready;
 use super::runtime::{block_on, interrupted};
-use super::{spare, usage};
+use super::{forms, spare, usage};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,7 +30,7 @@ Examples:
 Without a name or --folder, the command also renews the current directory, if that is a folder from
 'glocal enrol'.
 A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its
-end. Key and names stay.
+end. Key and names stay. Files from --form, such as agent.p12, are updated, too.
 After 'glocal fabric rekey', it is renewed early, and root.pem follows the fabric's root.
 A context from 'glocal join' also gets the current brokers of its region.
 Brokers and other commands renew by themselves. The package has a timer:
@@ -143,12 +143,7 @@ async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
         for holder in args.holders()? {
             let options = match &holder {
                 Holder::Context(name) => options_of(name).ok().map(|options| spare::select(options, true)),
-                Holder::Folder(path) => {
-                    if let Err(error) = update_forms(path) {
-                        complain("warning", &format!("{holder}: {error:#}"));
-                    }
-                    Some(device_options(path))
-                }
+                Holder::Folder(path) => Some(device_options(path)),
             };
             options.map(|options| tasks.spawn(keep_renewed(options)));
         }
@@ -194,6 +189,8 @@ async fn renew_context(name: &str, force: bool) -> anyhow::Result<Renewal> {
         );
     }
     let renewal = renew_when_ready(&options, force).await?;
+    forms::update(&options)?;
+    forms::warn_of_unmaintained(&options);
     // The certificate is valid, so a controller that is down is no failure.
     if let Ok(controller) = Controller::of(&options)
         && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_PATIENCE, controller.brokers()).await

@@ -9,7 +9,7 @@ use glocal_fabric::inspect::date;
 
 use super::output::complain;
 use super::retry::when_ready;
-use super::spare;
+use super::{forms, spare};
 
 /// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is 2.4 s by
 /// satellite, and a lost packet adds a second or two.
@@ -47,7 +47,10 @@ pub(super) async fn before_use(options: &ConnectOptions) {
     let (patience, verb) =
         if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
     let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
-        Ok(Ok(_)) => {
+        Ok(Ok(renewal)) => {
+            if matches!(renewal, Renewal::Renewed(_)) {
+                forms::update_or_warn(options);
+            }
             if has_several_roots(options) {
                 after_rekey(options).await;
             }
@@ -62,13 +65,21 @@ pub(super) async fn before_use(options: &ConnectOptions) {
 /// Follows a rekey, if there was one. Returns true if the certificate is new.
 pub(super) async fn after_rekey(options: &ConnectOptions) -> bool {
     match tokio::time::timeout(EARLY_PATIENCE, when_ready(|| renew_if_needed(options))).await {
-        Ok(Ok(renewal)) => matches!(renewal, Renewal::Renewed(_)),
+        Ok(Ok(Renewal::Renewed(_))) => {
+            forms::update_or_warn(options);
+            true
+        }
         Ok(Err(error)) => {
             complain("warning", &format!("the certificate was not renewed: {error}"));
             false
         }
-        Err(_) => false,
+        Ok(Ok(_)) | Err(_) => false,
     }
+}
+
+/// Renews a certificate, and updates its other forms, for as long as the future runs.
+pub(super) async fn keep_renewed(options: ConnectOptions) {
+    tokio::join!(glocal_enroll::keep_renewed(options.clone()), forms::keep_updated(&options));
 }
 
 /// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the rekey has finished.

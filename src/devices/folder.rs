@@ -42,7 +42,7 @@ pub struct Folder {
 /// # Errors
 /// The PEM files cannot be read, or a form cannot be written.
 pub fn update_forms(folder: &Path) -> Result<()> {
-    Forms::default().and_those_in(folder).write(folder, &device_options(folder))
+    Forms::default().and_those_in(folder).write_in(folder)
 }
 
 pub(crate) fn read_request(file: &Path) -> Result<Request> {
@@ -204,7 +204,7 @@ impl Folder {
             }
             create(ROOT, root, PUBLIC)?;
             create(CERTIFICATE, &chain.to_pem(), PUBLIC)?;
-            self.forms.write(draft.path(), &device_options(draft.path()))?;
+            self.forms.write_in(draft.path())?;
             Ok(glocal_files::rename(draft.path(), &self.path)?)
         };
         store().map_err(|error| DeviceError::Make(self.path.clone(), error.into()))
@@ -221,6 +221,6 @@ impl Folder {
 
     /// Brings the files in DER and PKCS #12 up to date.
     pub(crate) fn write_forms(&self) -> Result<()> {
-        self.forms.write(&self.path, &self.options())
+        self.forms.write_in(&self.path)
     }
 }

@@ -2,11 +2,10 @@
 //! A folder keeps the forms whose files it has.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use glocal_client::ConnectOptions;
 use glocal_enroll::Chain;
-use glocal_enroll::folder::KEY;
+use glocal_enroll::folder::{KEY, device_options};
 use glocal_fabric::files::read_password;
 use glocal_files::{PUBLIC, SECRET};
 use p12_keystore::{
@@ -77,17 +76,59 @@ impl Forms {
         Self { all: self.all.iter().copied().chain(found).collect(), password }
     }
 
+    /// Adds the forms of a folder that can be updated. A key store without `pkcs12.password` is left alone: its user
+    /// has made it, and a new password would lock the application out.
+    #[must_use]
+    pub fn and_maintained_in(&self, folder: &Path) -> Self {
+        let mut forms = self.and_those_in(folder);
+        if !folder.join(PASSWORD).exists() || forms.password.is_none() {
+            forms.all.retain(|form| *form == Form::Der || self.all.contains(form));
+        }
+        forms
+    }
+
+    /// Returns the key stores of a folder that [`Self::and_maintained_in`] leaves alone.
+    #[must_use]
+    pub fn unmaintained_in(folder: &Path) -> Vec<PathBuf> {
+        let found = Self::default().and_those_in(folder);
+        let maintained = Self::default().and_maintained_in(folder);
+        let others = found.all.difference(&maintained.all);
+        others.map(|form| folder.join("agent").with_extension(form.extension())).collect()
+    }
+
+    /// Returns true if there are only the PEM files.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Returns the existing files of these forms in a folder.
+    pub fn files_in(&self, folder: &Path) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        for form in &self.all {
+            for stem in ["agent", "agent.key", "ca", "root", "next-root"] {
+                files.push(folder.join(format!("{stem}.{}", form.extension())));
+            }
+        }
+        files.extend(self.need_key().then(|| folder.join(PASSWORD)));
+        files.retain(|file| file.exists());
+        files
+    }
+
     /// Returns true if one of them contains the private key.
     pub fn need_key(&self) -> bool {
         self.all.iter().any(|form| *form != Form::Der)
     }
 
-    /// Writes the files that are missing or outdated. `options` name the PEM files in the folder.
-    pub(crate) fn write(&self, folder: &Path, options: &ConnectOptions) -> Result<()> {
+    /// Writes the files that are missing or outdated, from the PEM files in the folder.
+    ///
+    /// # Errors
+    /// The PEM files cannot be read, or a form cannot be written.
+    pub fn write_in(&self, folder: &Path) -> Result<()> {
         if self.all.is_empty() {
             return Ok(());
         }
-        let chain = Chain::of(options)?.certificates();
+        let options = device_options(folder);
+        let chain = Chain::of(&options)?.certificates();
         let roots = options.root_certificates().map_err(DeviceError::other)?;
         let key_file = Some(folder.join(KEY)).filter(|file| file.exists());
         let key = key_file.map(PrivatePkcs8KeyDer::from_pem_file).transpose();
@@ -138,7 +179,13 @@ fn update(file: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     if std::fs::read(file).is_ok_and(|old| old == bytes) {
         return Ok(());
     }
-    glocal_files::replace(file, bytes, mode).map_err(|error| DeviceError::Write(file.to_owned(), error))
+    // An existing file keeps its owner and mode, because the application may run as another user.
+    let written = if file.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
+        glocal_enroll::replace_file(file, bytes)
+    } else {
+        glocal_files::replace(file, bytes, mode)
+    };
+    written.map_err(|error| DeviceError::Write(file.to_owned(), error))
 }
 
 fn key_store(chain: &[CertificateDer<'_>], key: &PrivatePkcs8KeyDer<'_>) -> Result<KeyStore> {

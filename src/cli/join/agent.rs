@@ -1,12 +1,12 @@
 //! `glocal join` for a client (*agent*): saves its connection settings as a *context*, and prints example lines for NATS and MQTT
 //! libraries.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use glocal_client::dial::Proxy;
 use glocal_core::name::HostPort;
-use glocal_devices::agent_name;
+use glocal_devices::{Forms, agent_name};
 use glocal_enroll::Applicant;
 use glocal_fabric::inspect::date;
 use serde_json::json;
@@ -15,16 +15,22 @@ use super::keys::{Keys, Stored, Way, urls};
 use super::{Args, checks, unsaved_proxy, warn};
 use crate::context_store::Store;
 use crate::installation::quoted;
-use crate::output;
 use crate::retry::patiently;
 use crate::runtime::block_on;
+use crate::{WithHint as _, output};
 
-pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&Proxy>) -> anyhow::Result<ExitCode> {
+pub(super) fn join(
+    applicant: &Applicant,
+    id: &str,
+    args: &Args,
+    forms: &Forms,
+    proxy: Option<&Proxy>,
+) -> anyhow::Result<ExitCode> {
     let keys = Keys::open()?;
     let turn = keys.turn()?;
     // The same command may have run meanwhile.
     if let Some(stored) = keys.find(id, args.name.as_deref())? {
-        return show_again(&stored, args);
+        return show_again(&stored, args, forms);
     }
     let root = applicant.root_pem();
     if let Some(name) = &args.name {
@@ -38,23 +44,30 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         Ok((enrolled, way, warnings))
     })?;
     let stored = keys.store(id, args.name.as_deref(), &root, &enrolled.chain, &way)?;
+    let form_files = write_forms(&stored, forms)?;
     drop(turn);
 
     warnings.extend(block_on(async { Ok(checks::renewal(&enrolled).await) })?);
     if way.brokers.servers.is_empty() {
         warnings.push("no region of this tenant has a broker yet, so commands need --server".to_owned());
     }
-    show(&stored, args.json, &warnings)
+    show(&stored, &form_files, args.json, &warnings)
 }
 
 /// Shows the result of an earlier join with the same token.
-pub(super) fn show_again(stored: &Stored, args: &Args) -> anyhow::Result<ExitCode> {
+pub(super) fn show_again(stored: &Stored, args: &Args, forms: &Forms) -> anyhow::Result<ExitCode> {
     let saved = Store::open()?.load(&stored.name).and_then(|saved| saved.proxy()).unwrap_or_default();
     let warning = unsaved_proxy(args, saved.as_ref(), &format!("the context '{}'", stored.name), true);
-    show(stored, args.json, warning.as_slice())
+    let form_files = write_forms(stored, forms)?;
+    show(stored, &form_files, args.json, warning.as_slice())
 }
 
-fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
+fn write_forms(stored: &Stored, forms: &Forms) -> anyhow::Result<Vec<PathBuf>> {
+    let folder = stored.certificate.parent().unwrap_or(&stored.certificate);
+    crate::forms::write(folder, forms).hint("the client has joined; run the same command again to write these files")
+}
+
+fn show(stored: &Stored, form_files: &[PathBuf], json: bool, warnings: &[String]) -> anyhow::Result<ExitCode> {
     let name = stored.chain.name();
     let nats = urls(&stored.brokers.nats);
     let document = json!({
@@ -66,6 +79,7 @@ fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<Exit
         "root": stored.root,
         "cert": stored.certificate,
         "key": stored.key,
+        "form_files": form_files,
         "servers": urls(&stored.brokers.servers),
         "nats": nats,
         "mqtt": stored.brokers.mqtt.iter().map(|address| format!("mqtts://{address}")).collect::<Vec<_>>(),
@@ -80,6 +94,9 @@ fn show(stored: &Stored, json: bool, warnings: &[String]) -> anyhow::Result<Exit
         ))?;
         if let Some(file) = &stored.proxy.proxy_password_file {
             out.line(&format!("The proxy's password is in {}.", quoted(file)))?;
+        }
+        for file in form_files {
+            out.line(&format!("Also saved: {}", quoted(file)))?;
         }
         if let Some(url) = nats.first() {
             out.line(&nats_lines(stored, url))?;
@@ -110,12 +127,15 @@ fn nats_lines(stored: &Stored, url: &str) -> String {
     let address = url.split_once("://").and_then(|(_, address)| address.parse::<std::net::SocketAddr>().ok());
     let host = address.map(|address| format!(", host: \"{}\"", address.ip())).unwrap_or_default();
     let url = json!(url);
+    let folder = literal(stored.certificate.parent().unwrap_or(&stored.certificate));
     format!(
         "\nThe nats command:\n  export NATS_URL={url_word} NATS_CA={root_word}\n  export NATS_CERT={cert_word} NATS_KEY={key_word}\n\
          Python:\n  tls = ssl.create_default_context(cafile={root})\n  tls.load_cert_chain({cert}, {key})\n  nc = await nats.connect({url}, tls=tls)\n  \
          # The connection closes at the end of its certificate. Then run these lines again.\n\
          Node.js:\n  const tls = {{ caFile: {root}, certFile: {cert}, keyFile: {key}{host} }};\n  const nc = await connect({{ servers: {url}, tls, maxReconnectAttempts: -1, ignoreAuthErrorAbort: true }});\n\
-         Go:\n  nc, err := nats.Connect({url}, nats.RootCAs({root}), nats.ClientCert({cert}, {key}))"
+         Go:\n  nc, err := nats.Connect({url}, nats.RootCAs({root}), nats.ClientCert({cert}, {key}))\n\
+         Java, with GlocalTls.java from the manual's examples:\n  SSLContext tls = GlocalTls.context(Path.of({folder}));\n  \
+         Connection nc = Nats.connect(Options.builder().server({url}).sslContext(tls).maxReconnects(-1).build());"
     )
 }
 

@@ -11,7 +11,7 @@ use glocal_client::dial::Proxy;
 use glocal_controller::directory::write;
 use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
-use glocal_devices::{agent_name, chain_in};
+use glocal_devices::{Forms, agent_name, chain_in};
 use glocal_enroll::Chain;
 use glocal_enroll::api::Brokers;
 pub(crate) use glocal_enroll::folder::{CERTIFICATE, KEY, ROOT};
@@ -197,6 +197,7 @@ impl Keys {
             write(&new.join(KEY), key.as_bytes())?;
             write(&new.join(CERTIFICATE), chain.to_pem().as_bytes())?;
             write(&new.join(ROOT), root.as_bytes())?;
+            Forms::default().and_maintained_in(&new).write_in(&new)?;
             let kept = self.set_aside(name).with_context(|| format!("cannot replace '{}'", old.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
             Ok(())
@@ -238,6 +239,7 @@ impl Keys {
         let dir = self.dir.join(&name);
         // The same client joins again, for example after a revocation, or the context was removed. Programs keep their paths.
         if dir.exists() {
+            Forms::default().and_maintained_in(&dir).write_in(&unfinished)?;
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
         }
