@@ -4,16 +4,16 @@ set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-usage() { echo 'usage: run/mesh-down.sh [two-region|single] [--dir DIR]'; }
+usage() { echo 'usage: run/mesh-down.sh [NAME] [--dir DIR]'; }
 
 NAME=two-region
 MESH_DIR=
 while [ $# -gt 0 ]; do
     case $1 in
-        two-region | single) NAME=$1 ;;
         --dir) MESH_DIR=${2:?--dir needs a directory} && shift ;;
         -h | --help) usage && exit 0 ;;
-        *) usage >&2 && exit 2 ;;
+        -* | */* | .*) usage >&2 && exit 2 ;;
+        *) NAME=$1 ;;
     esac
     shift
 done
