@@ -104,12 +104,20 @@ SHORT=0
 goal() {
     local word=ok
     # shellcheck disable=SC2034
-    if ! awk -v m="$2" -v how="$3" -v b="$4" 'BEGIN { exit !(how == "most" ? m <= b : m >= b) }'; then word=short SHORT=1; fi
-    printf 'goal %s %s %s %s\n' "$1" "$2" "$4" "$word"
+    if ! meets_bound "$2" "$3" "$4"; then word=short SHORT=1; fi
+    printf 'goal %s %s %s %s\n' "$1" "${2:--}" "${4:--}" "$word"
 }
 
-# The median of numbers on standard input, one a line.
-median() { sort -n | awk '{ v[NR] = $1 } END { print (NR % 2) ? v[(NR + 1) / 2] : (v[NR / 2] + v[NR / 2 + 1]) / 2 }'; }
+# meets_bound MEASURED most|least BOUND: a measurement that is missing, or is no number, meets no bound.
+meets_bound() {
+    local number='^-?[0-9]*\.?[0-9]+([eE][-+]?[0-9]+)?$'
+    [[ $1 =~ $number && $3 =~ $number ]] || return 1
+    awk -v measured="$1" -v how="$2" -v bound="$3" '
+        BEGIN { exit !((how == "most" && measured <= bound) || (how == "least" && measured >= bound)) }'
+}
+
+# The median of numbers on standard input, one a line. Prints nothing if there are none.
+median() { sort -n | awk '{ v[NR] = $1 } END { if (NR) print (NR % 2) ? v[(NR + 1) / 2] : (v[NR / 2] + v[NR / 2 + 1]) / 2 }'; }
 
 # ── Waiting ───────────────────────────────────────────────────────────────────
 
@@ -372,59 +380,84 @@ http_get() {
         sed "1,/^\r*\$/d" <&3' _ "${1%:*}" "${1##*:}" "$2" 2>/dev/null
 }
 
-# metric NODE NAME [LABEL=VALUE…]: the sum over all series that have these labels; 0 when there are none.
+# metrics_page NODE: prints its metrics. Fails unless the broker sends the whole page.
+metrics_page() {
+    local address page
+    address=$(node_key "$1" ops_listen) || return 1
+    if ! page=$(http_get "$address" /metrics) || [ "${page: -5}" != '# EOF' ]; then
+        say "$1 does not answer at '$address'" >&2
+        return 1
+    fi
+    say "$page"
+}
+
+# metric NODE NAME [LABEL=VALUE…]: prints the sum of all series with these labels. Fails if the broker does not answer, or
+# does not know the metric, a label, an edge or a class.
 metric() {
-    local node=$1 name=$2
-    shift 2
-    http_get "$(node_key "$node" ops_listen)" /metrics | awk -v name="$name" -v labels="$*" '
-        BEGIN {
-            count = split(labels, wanted, " ")
-            for (i = 1; i <= count; i++) { split(wanted[i], kv, "="); wanted[i] = kv[1] "=\"" kv[2] "\"" }
-        }
-        /^#/ { next }
-        {
-            split($0, head, /[{ ]/)
-            if (head[1] != name) next
-            # A label begins after a brace or a comma.
-            body = $0; gsub(/[{,]/, "\n", body)
-            for (i = 1; i <= count; i++) { if (index(body, "\n" wanted[i]) == 0) next }
-            sum += $NF
-        }
-        END { printf "%d\n", sum }'
+    local page
+    page=$(metrics_page "$1") || return 1
+    awk -v node="$1" -v name="$2" -v labels="${*:3}" -f "$REPO/run/lib/metric.awk" <<<"$page"
 }
 
 # metric_is NODE VALUE NAME [LABEL=VALUE…]; says both values.
 metric_is() {
     local node=$1 wanted=$2 found
     shift 2
-    found=$(metric "$node" "$@")
+    found=$(metric "$node" "$@") || return 1
     say "$node: $* is $found, should be $wanted"
-    [ "$found" = "$wanted" ]
+    [ "$found" = "$wanted" ] || return 1
+    [ "$found" != 0 ] || plan_has_tenants "${@:2}"
+}
+
+# plan_has_tenants LABEL=VALUE…: the mesh's plan, if there is one, has each tenant among these labels. Metrics do not name
+# an idle tenant, so only the plan can reveal a misspelt one.
+plan_has_tenants() {
+    local label plans=() plan
+    for plan in "$MESH_DIR/fabric.toml" "$MESH_DIR"/nodes/*/fabric/plan.toml; do
+        if [ -e "$plan" ]; then plans+=("$plan"); fi
+    done
+    [ ${#plans[@]} -gt 0 ] || return 0
+    for label in "$@"; do
+        [[ $label == tenant=* ]] || continue
+        grep -qE "\bid *= *[\"']${label#tenant=}[\"']" "${plans[@]}" && continue
+        say "the plan has no $label" >&2
+        return 1
+    done
 }
 
 # metric_at_least NODE VALUE NAME [LABEL=VALUE…]
 metric_at_least() {
     local node=$1 wanted=$2 found
     shift 2
-    found=$(metric "$node" "$@")
+    found=$(metric "$node" "$@") || return 1
     say "$node: $* is $found, should be at least $wanted"
     [ "$found" -ge "$wanted" ]
 }
 
-# losses NODE: the counters of lost messages that are not zero. Some reasons of drops mean a repeated copy, and 'gone' a subscriber
-# that has ended (docs/MONITORING.md#reasons-of-drops).
-losses() {
-    http_get "$(node_key "$1" ops_listen)" /metrics |
-        awk '/^glocal_(dropped|lost)_total/ && !/reason="(gone|early|repeat|unsaid)"/ && $NF > 0'
+# no_losses NODE [TENANT]: the broker answers, and has counted no lost message. Some reasons of drops mean a duplicate, and
+# 'gone' a subscriber that has ended (docs/MONITORING.md#reasons-of-drops).
+no_losses() {
+    local page label=${2:+tenant=\"$2\"}
+    page=$(metrics_page "$1") || return 1
+    plan_has_tenants "${2:+tenant=$2}" || return 1
+    awk -v label="$label" '
+        !/^glocal_(dropped|lost)_total/ || /reason="(gone|early|repeat|unsaid)"/ { next }
+        $NF > 0 && (label == "" || index($0, label)) { print; has_losses = 1 }
+        END { exit has_losses }' <<<"$page"
 }
 
 # edge_is_up NODE EDGE
 edge_is_up() { metric_is "$1" 1 glocal_edge_up "edge=$2"; }
 
-# bridged NODE: every edge of it is up.
+# bridged NODE: the broker answers, and each of its edges is up.
 bridged() {
-    local edge
-    for edge in $(node_edges "$1"); do edge_is_up "$1" "$edge" || return 1; done
+    local edge edges page
+    edges=$(node_edges "$1") || return 1
+    for edge in $edges; do edge_is_up "$1" "$edge" || return 1; done
+    [ -z "$edges" ] || return 0
+    # A broker whose configuration lists no edges takes them from the bundle.
+    page=$(metrics_page "$1") || return 1
+    finds_none '^glocal_edge_up{.* 0$' <<<"$page"
 }
 
 # ── Naming modes ──────────────────────────────────────────────────────────────
@@ -497,6 +530,12 @@ subscriber() {
 }
 
 received() { cat "$MESH_DIR/run/$1.out"; }
+
+# not_received NAME TEXT: the subscriber still runs, and has printed no line with this text.
+not_received() {
+    alive "$MESH_DIR/run/$1.sub" || { say "no subscriber '$1' is running" && return 1; }
+    finds_none -F -- "$2" "$MESH_DIR/run/$1.out"
+}
 
 # received_lines NAME COUNT
 received_lines() { [ "$(wc -l <"$MESH_DIR/run/$1.out")" -ge "$2" ]; }

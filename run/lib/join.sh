@@ -132,7 +132,7 @@ count_in_log() { grep -cE -- "$2" "$(log_file "$1")" || true; }
 
 # log_has HOST PATTERN [COUNT]: at least so many lines match.
 log_has() {
-    [ "$(count_in_log "$1" "$2")" -lt "${3:-1}" ] || return 0
+    if [ "$(count_in_log "$1" "$2")" -ge "${3:-1}" ]; then return 0; fi
     say "the log of $1 should have ${3:-1} lines with '$2'. It ends with:"
     tail -n 5 "$(log_file "$1")"
     return 1
@@ -273,7 +273,7 @@ stop_writer() {
 answered() { wc -l <"$MESH_DIR/run/answered"; }
 
 has_answered_more_than() {
-    [ "$(answered)" -le "$1" ] || return 0
+    if [ "$(answered)" -gt "$1" ]; then return 0; fi
     tail -n 5 "$MESH_DIR/run/writer.err"
     return 1
 }

@@ -26,7 +26,9 @@ renewal_is() { same "$(on "$1" renew --json "${@:3}" | jq -r .result)" "$2"; }
 
 # warns HOST PATTERN: its status has such a warning.
 warns() { { on "$1" status || true; } | grep -E -- "$2"; }
-no_warning() { ! warns "$@"; }
+
+# no_warning HOST PATTERN: its broker answers, and has no such warning.
+no_warning() { [ -n "$(on "$1" status --json | jq '.bundle // empty')" ] && ! warns "$@"; }
 
 # forge BASE CA SUBJECT CONTROLLER: the thief of CA.key makes a key and a certificate that names the controller.
 forge() {

@@ -61,9 +61,7 @@ all_have_version() {
 # sent_over NODE: copies of tenantB's messages that the node made for other brokers.
 sent_over() { metric "$1" glocal_relayed_out_total tenant=tenantB; }
 
-no_trace() { ! received "$1" | grep -qF "$2"; }
-
-no_losses() { ! grep -F 'tenant="tenantA"' <<<"$(losses "$1")"; }
+no_trace() { finds_none -F "$2" "$MESH_DIR/run/$1.out"; }
 
 in_order() {
     received steady | awk -v count="$STEADY_COUNT" '
@@ -126,7 +124,7 @@ FIRST=$(received steady | sed -n '1s/.*n-\([0-9]*\).*/\1/p')
 check "tenantA's traffic came whole and in order" wait_for 10 in_order "${FIRST:-0}"
 check 'the bridge between the globals was never dropped' metric_is $ONE "$UPS" glocal_edge_ups_total edge=$EDGE
 for node in $ONE $TWO $A $B; do
-    check "$node lost nothing of tenantA" no_losses "$node"
+    check "$node lost nothing of tenantA" no_losses "$node" tenantA
     # On a busy machine, acknowledgements are late. Messages are then sent again, and the copies are dropped.
     if checks_bounds; then check "$node dropped nothing of tenantA" metric_is "$node" 0 glocal_dropped_total tenant=tenantA; fi
     check "$node refused no bundle" metric_is "$node" 0 glocal_bundle_refused_total

@@ -179,7 +179,7 @@ check 'tenantA has the connection it had' is "$FLOW" "$(flow_of tenantA)"
 check 'tenantB is given back' narrow '"tenantA", "tenantB"'
 check 'it has a connection again' wait_for 10 both_up
 check 'tenantB crosses again' wait_for 10 crosses tenantB
-nothing_left() { ! grep -q '^left-' "$MESH_DIR/run/tenantB.out"; }
+nothing_left() { finds_none '^left-' "$MESH_DIR/run/tenantB.out"; }
 check 'tenantB got nothing while it was not allowed' nothing_left
 check 'tenantA has the connection it had, still' is "$FLOW" "$(flow_of tenantA)"
 

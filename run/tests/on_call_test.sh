@@ -207,7 +207,7 @@ check 'a superuser is told of --tenant' fails_with 'pass --tenant' asks $ROOT $G
 check 'the socket of another broker refuses' prints 'the broker of this machine is region-a' operator $A disconnect "region-b/broker-b:$TWIN"
 check 'a broker without the tenant is named' fails_with 'reaches no broker region-b' asks $BOB $A disconnect "region-b/broker-b:$TWIN"
 client $BOB $A request "\$JS.API.GLOCAL.ASK.region-b.broker-b" '{}' --timeout 1 || true
-no_route_lost() { metric_at_least $A 1 glocal_published_total tenant=tenantB class=ctrl && ! metric_at_least $A 1 glocal_dropped_total tenant=tenantB class=ctrl; }
+no_route_lost() { metric_at_least $A 1 glocal_published_total tenant=tenantB class=ctrl && metric_is $A 0 glocal_dropped_total tenant=tenantB class=ctrl; }
 check 'a question for it is no lost message' no_route_lost
 RUN=$(operator $B sessions --json | jq -r '.sessions[0].session.run')
 check 'the administrator disconnects it from another region' asks $ALICE $A disconnect "region-b/broker-b:$TWIN.$RUN"

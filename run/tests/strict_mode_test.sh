@@ -130,11 +130,10 @@ change() { configure "$@" && "$MESH_BIN" reload --state-dir "$MESH_DIR/nodes/$1/
 
 # undisturbed: no publisher was refused, no broker has lost a message, and no tenant gets messages of the other.
 undisturbed() {
-    local node lost=
+    local node
     forge
-    for node in $GLOBAL $A $B; do lost+=$(losses "$node"); done
-    say "$lost"
-    [ -z "$lost" ] && finds_none -F DENY "$MESH_DIR"/run/tenant*.log && isolated
+    for node in $GLOBAL $A $B; do no_losses "$node" || return 1; done
+    finds_none -F DENY "$MESH_DIR"/run/tenant*.log && isolated
 }
 
 # The modes, as a client of the broker sees them.
