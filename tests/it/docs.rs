@@ -14,7 +14,7 @@
 //!
 //! The blocks of one document run in one shell, in order, in an empty directory, with `glocal` first in the path. Its brokers get
 //! [other ports](ports) than the document names. All its processes end with the shell. `python3` has the package `nats-py`.
-//! The page that needs PostgreSQL has [a test of its own](sql).
+//! The page that needs PostgreSQL has [a test of its own](sql), and so do [those that need the repository](checkout).
 //!
 //! | variable | effect |
 //! | --- | --- |
@@ -23,6 +23,7 @@
 //!
 //! tier: complete
 
+mod checkout;
 mod page;
 mod ports;
 mod shell;
@@ -56,7 +57,8 @@ fn documents_show_the_real_output() {
     };
     let only = std::env::var("DOCUMENT").unwrap_or_default();
     let mut pages = Vec::new();
-    for document in documents(&top).into_iter().filter(|name| name.contains(&only) && name != sql::PAGE) {
+    let has_own_test = |name: &str| [sql::PAGE, checkout::TIERS, checkout::JAVA].contains(&name);
+    for document in documents(&top).into_iter().filter(|name| name.contains(&only) && !has_own_test(name)) {
         let text = std::fs::read_to_string(top.join(&document)).unwrap_or_else(|error| panic!("{document}: {error}"));
         let steps = page::steps(&text).unwrap_or_else(|error| panic!("{document}: {error}"));
         if !steps.is_empty() {
@@ -95,7 +97,8 @@ fn tutorials_and_guides_name_no_script_of_the_repository() {
         assert!(pages.iter().any(|page| page == needed), "{needed} is not among {pages:?}");
     }
     let mut breaches = Vec::new();
-    for page in pages.iter().map(String::as_str).chain(["README.md"]) {
+    // The guide to tiers teaches the scripts, and says that it needs a checkout.
+    for page in pages.iter().map(String::as_str).filter(|page| *page != checkout::TIERS).chain(["README.md"]) {
         for (number, line) in text(page).unwrap().lines().enumerate() {
             let named =
                 scripts(line).filter(|script| !(page.ends_with("README.md") && NAMED_IN_README.contains(script)));

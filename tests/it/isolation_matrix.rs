@@ -22,6 +22,7 @@ mod effects;
 pub(crate) mod entry;
 mod oracle;
 mod stage;
+mod tiers;
 
 /// Number of cells in a normal run.
 const CELLS: usize = 500;
@@ -66,10 +67,9 @@ fn difference(cell: &Cell, expected: &Outcome, found: &Outcome) -> Option<String
 }
 
 /// Tries the cells. Prints each failure, and totals for each mode. Returns the number of failures.
-async fn try_cells(cells: Vec<Cell>, guards_off: &str) -> usize {
+async fn try_cells(cells: Vec<Cell>, mut stage: Stage) -> usize {
     let mut modes: BTreeMap<Mode, Vec<(Cell, Outcome)>> = BTreeMap::new();
     let samples = samples();
-    let mut stage = Stage::start(guards_off).await;
     let mut failures = 0;
     for cell in cells {
         let expected = expected(&cell, &samples);
@@ -107,6 +107,7 @@ async fn no_message_leaks_and_none_is_refused_without_reason() {
         0 => cells::choose(cells, count, seed as u64),
         number => vec![cells[number - 1].clone()],
     };
-    let failures = try_cells(cells, &std::env::var("MATRIX_GUARDS_OFF").unwrap_or_default()).await;
+    let stage = Stage::start(&std::env::var("MATRIX_GUARDS_OFF").unwrap_or_default()).await;
+    let failures = try_cells(cells, stage).await;
     assert_eq!(failures, 0, "cells failed, seed {seed}");
 }

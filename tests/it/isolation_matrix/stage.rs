@@ -53,7 +53,12 @@ pub(super) struct Stage {
 impl Stage {
     /// Starts the brokers and connects all clients. `guards_off` are guards that the first broker does without.
     pub(super) async fn start(guards_off: &str) -> Self {
-        let fabric = Fabric::planned(plan());
+        Self::start_on(&line(), guards_off).await
+    }
+
+    /// Works as [`Self::start`], with a plan that has the brokers [`NODES`] and lacks the tenants of the matrix.
+    pub(super) async fn start_on(topology: &str, guards_off: &str) -> Self {
+        let fabric = Fabric::planned(format!("{topology}{}", tenants()));
         let (mut brokers, mut configurations): (Vec<Process>, Vec<String>) = (Vec::new(), Vec::new());
         for node in NODES {
             if let Some(before) = brokers.last() {
@@ -269,7 +274,7 @@ pub(super) fn samples() -> Vec<String> {
     TENANTS.into_iter().chain([SHARED]).flat_map(live).chain(ctrl).collect()
 }
 
-fn plan() -> String {
+fn line() -> String {
     let mut text = "fabric = \"matrix\"\noperator = \"operator\"\nsuperusers = [\"root\"]\n".to_owned();
     for (at, node) in NODES.iter().enumerate() {
         let region = node.split_once('/').unwrap().0;
@@ -287,6 +292,11 @@ fn plan() -> String {
             );
         }
     }
+    text
+}
+
+fn tenants() -> String {
+    let mut text = String::new();
     for tenant in TENANTS {
         let regions = if tenant == "guests" { "" } else { "\"a\"" };
         let _ = write!(text, "\n[[tenant]]\nid = \"{tenant}\"\nregions = [{regions}]\n");
