@@ -179,9 +179,11 @@ impl Local {
         self.encrypted.tables.embedded().is_some_and(Embedded::has_failed)
     }
 
-    /// Returns the names of the embedded store's files that were deleted or replaced while it was open.
+    /// Returns the names of the files that were deleted or replaced while the store was open, including a deleted master key.
     pub fn lost_files(&self) -> Vec<String> {
-        self.encrypted.tables.embedded().map(Embedded::lost_files).unwrap_or_default()
+        let mut names = self.encrypted.tables.embedded().map(Embedded::lost_files).unwrap_or_default();
+        names.extend(self.encrypted.master.lost_file().map(|path| path.display().to_string()));
+        names
     }
 
     /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were suspect at the start.

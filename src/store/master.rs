@@ -79,6 +79,12 @@ impl Master {
         }
     }
 
+    /// Returns the path of the file if it was read earlier, and no longer exists.
+    pub(crate) fn lost_file(&self) -> Option<&Path> {
+        let was_read = self.keys.lock().is_some();
+        (was_read && matches!(self.path.try_exists(), Ok(false))).then_some(self.path.as_path())
+    }
+
     /// Returns the keys for new data keys and exports, on stable storage.
     pub(crate) fn durable(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
         let keys = self.newest(tables)?;

@@ -16,7 +16,7 @@ fn lost_files(facts: &Facts) -> Option<Problem> {
     let files = Some(&facts.store.lost_files).filter(|files| !files.is_empty())?;
     let title = format!("Files of the running store were deleted or replaced: {}", files.join(", "));
     let cause = "A restart loses their messages, so keep the broker running. If the files were moved, move them back. \
-                 Otherwise save what is still readable with 'glocal backup', and restore that.";
+                 Otherwise save what is still readable with 'glocal backup' or 'glocal export'.";
     Some(Problem::new(Level::Critical, Reason::StoreFilesLost, title, cause, facts.ask("stream check")))
 }
 
