@@ -77,7 +77,14 @@ pub(super) fn map(context: &Context, look: &Look, own: &OwnEdges, reached: &BTre
     for problem in look.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {
         critical.extend(problem.brokers.iter().chain(problem.brokers.is_empty().then_some(&node)));
     }
-    let broker = |name: String| json!({ "reachable": reached.contains(name.as_str()), "is_critical": critical.contains(&name), "name": name });
+    let broker = |name: String| {
+        json!({
+            "reachable": reached.contains(name.as_str()),
+            "is_away": look.facts.grace.covers(&name),
+            "is_critical": critical.contains(&name),
+            "name": name,
+        })
+    };
     let trust = context.trust();
     let brokers: Vec<_> = trust.bundle().head().nodes.iter().map(|entry| broker(entry.node.to_string())).collect();
     let edge = |edge: &KnownEdge| {

@@ -8,6 +8,7 @@ import { NAME_MAX, pictureOf } from "./picture.js";
 
 const TROUBLES = [
   { kind: "lost", sign: "✕ ", words: ", cannot be reached" },
+  { kind: "away", sign: "… ", words: ", is away within its grace period" },
   { kind: "critical", sign: "! ", words: ", has a critical problem" },
 ];
 
@@ -23,6 +24,7 @@ export function mapCard(fabric, own, find, width) {
   const wanted = find.toLowerCase();
   const isFound = (/** @type {string[]} */ ...names) => wanted !== "" && names.some((name) => name.toLowerCase().includes(wanted));
   const reachable = new Set(fabric.brokers.filter((broker) => broker.reachable).map((broker) => broker.name));
+  const away = new Set(fabric.brokers.filter((broker) => broker.is_away && !broker.is_critical).map((broker) => broker.name));
   const critical = new Set(fabric.brokers.filter((broker) => broker.is_critical).map((broker) => broker.name));
 
   // Failures are drawn last, so that nothing covers them.
@@ -31,7 +33,8 @@ export function mapCard(fabric, own, find, width) {
     return one && other ? drawEdge(edge, picture.wire(one, other), isFound(edge.name, ...edge.ends)) : null;
   });
   const brokers = picture.boxes.map((box) => {
-    const trouble = reachable.has(box.name) ? critical.has(box.name) && "critical" : "lost";
+    const absence = away.has(box.name) ? "away" : "lost";
+    const trouble = reachable.has(box.name) ? critical.has(box.name) && "critical" : absence;
     const classes = ["broker", box.name === own && "own", trouble, isFound(box.name) && "found"];
     return drawBroker(box, picture.size.box, classes.filter((name) => name !== false));
   });

@@ -61,7 +61,7 @@ interface Chart {
 }
 
 interface Fabric {
-  brokers: { name: string; reachable: boolean; is_critical: boolean }[];
+  brokers: { name: string; reachable: boolean; is_away: boolean; is_critical: boolean }[];
   edges: Edge[];
 }
 
