@@ -5,6 +5,9 @@
 //! It is then refused before the site is full, so that the reserves of those with a far smaller backlog stay free. They take a quarter of the
 //! site at most. Equal writers, or one alone, leave no reserve.
 //!
+//! Among many small writers, a camera is above the average at once. It may still use the reserve that a flood has left for it: as much
+//! as the home has collected from it in the last day.
+//!
 //! Stored messages do not name their writers. So each log divides its backlog into a few *parts*, each with the bytes of each writer, and
 //! credits a part when the home has all of it. The row of the log has the counts for the next start. It is written when it lacks an eighth
 //! of a writer's bytes. A reserve is a seventh larger than its count, which makes up for that loss after a crash.
@@ -79,7 +82,7 @@ impl Writer {
     }
 
     fn reserve_bytes(&self) -> u64 {
-        self.day_bytes() + self.day_bytes() / 7
+        reserve_for(self.day_bytes())
     }
 }
 
@@ -283,18 +286,29 @@ impl Keeper {
         self.cache.visit(self.ledger.accounts().len());
         let own_bytes = if writer == AccountId::NOBODY { 0 } else { self.ledger.held(writer, Resource::Backlog) };
         let (mut writers, mut largest_bytes, mut reserve_bytes) = (0, 0, 0);
+        let mut unused_bytes = 0;
         for (other, account) in self.ledger.accounts() {
             let (backlog, reserve) = (account.held(Resource::Backlog), account.held(Resource::Reserve));
             writers += u64::from(backlog + reserve > 0);
             largest_bytes = largest_bytes.max(backlog);
             if other != AccountId::NOBODY && far_exceeds(own_bytes, backlog) {
                 reserve_bytes += reserve;
+                unused_bytes += earned_bytes(reserve, backlog).saturating_sub(backlog);
             }
         }
 
         // Near the end of a disk, its estimate is too coarse to keep a small reserve from a flood.
         let is_by_disk = self.capacity_bytes() < self.quota.bytes && own_bytes > reserve_bytes_max;
-        let kept_bytes = if is_by_disk { reserve_bytes_max } else { reserve_bytes.min(reserve_bytes_max) };
+        // The reserves may add up to more than their limit. So one writer gets half of it at most, and the last quarter is for small ones.
+        let own_reserve_bytes = earned_bytes(self.ledger.held(writer, Resource::Reserve), own_bytes);
+        let is_within_reserve = own_bytes + bytes <= own_reserve_bytes.min(reserve_bytes_max / 2);
+        let kept_bytes = if is_by_disk {
+            reserve_bytes_max
+        } else if is_within_reserve && far_exceeds(largest_bytes, own_bytes) {
+            unused_bytes.min(reserve_bytes_max / 4)
+        } else {
+            reserve_bytes.min(reserve_bytes_max)
+        };
         let is_greedy = own_bytes > self.ledger.total(Resource::Backlog) / writers.max(1);
         if is_greedy && reserve_bytes > 0 && free_bytes < kept_bytes + bytes {
             self.refuse_greedy(id);
@@ -317,6 +331,15 @@ impl Keeper {
         let of_stream = max_bytes.map(|max_bytes| (max_bytes.saturating_sub(stream.limited_bytes()), max_bytes / 4));
         Ok(of_stream.map_or(of_site, |of_stream| of_stream.min(of_site)))
     }
+}
+
+const fn reserve_for(written_bytes: u64) -> u64 {
+    written_bytes + written_bytes / 7
+}
+
+/// Returns the part of a reserve that comes from collected messages. A writer cannot raise it during an outage.
+const fn earned_bytes(reserve_bytes: u64, backlog_bytes: u64) -> u64 {
+    reserve_bytes.saturating_sub(reserve_for(backlog_bytes))
 }
 
 const fn far_exceeds(bytes: u64, other_bytes: u64) -> bool {

@@ -87,6 +87,25 @@ fn a_flood_in_a_cut_leaves_the_neighbours_what_they_have_written_in_a_day() {
 }
 
 #[test]
+fn a_camera_among_many_small_writers_gets_its_reserve_and_a_second_flood_does_not() {
+    let mut stores = plant();
+    stores.homes[PLANT].keeper.quota.bytes = 4 * QUOTA_BYTES;
+    let sensors: Vec<&'static str> = (0..100).map(|number| &*format!("s{number}").leak()).collect();
+    let write_sensors = |stores: &mut Stores| sensors.iter().map(|name| stores.write(name, 1)).sum::<usize>();
+    assert_eq!([stores.write("camera", 48), write_sensors(&mut stores)], [48, 100]);
+    stores.pass(1000);
+    stores.cut = Some(PLANT);
+    stores.write("greedy", 1000);
+    assert!(stores.write("newcomer", 1000) < 10);
+
+    // This uses up the sensors' reserves, although it doubles what they have written in a day.
+    assert_eq!(write_sensors(&mut stores), 100);
+    assert_eq!(stores.write("camera", 48), 48);
+    assert!(stores.write("camera", 1000) < 10);
+    assert_eq!(stores.write("s0", 1), 1);
+}
+
+#[test]
 fn the_greedy_name_writes_again_when_the_home_has_collected_everything() {
     let mut stores = plant();
     stores.write("press", 10);
