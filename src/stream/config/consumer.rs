@@ -369,8 +369,8 @@ impl ConsumerConfig {
 
     /// Returns the names of the settings in a request that this completed configuration has lowered or overridden.
     pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
-        let mut names =
-            replaced(settings, self, &["max_ack_pending", "max_waiting", "ack_wait", "max_ack_pending_per_subject"]);
+        let keys = ["max_ack_pending", "max_waiting", "ack_wait", "max_ack_pending_per_subject", "inactive_threshold"];
+        let mut names = replaced(settings, self, &keys);
         // For the other settings, a negative number asks for the default.
         names.retain(|name| *name == "max_ack_pending" || settings.get(*name).is_some_and(Value::is_u64));
         names

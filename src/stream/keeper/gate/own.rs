@@ -3,13 +3,20 @@
 //! Libraries make up the names of the consumers with which they watch a bucket, so the rule must allow every name. Such a *watcher* finds
 //! only the consumers that it has made, and can make no durable one. The creator is not stored: after a restart, a watcher finds none,
 //! and makes a new one, as it does after any loss of its consumer.
+//!
+//! No rule limits the number of these names. So this file limits how many consumers a watcher has, and how long they outlive it.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 
 use super::{may_request, writes};
-use crate::config::ConsumerConfig;
+use crate::config::{ConsumerConfig, limit};
 use crate::keeper::bounds::ledger::AccountId;
-use crate::keeper::{ConsumerId, Keeper, Rights};
+use crate::keeper::{ConsumerId, Keeper, Rights, StepError};
+
+/// Longest time for which a watcher's unused consumer stays, and its longest lease, in nanoseconds. Libraries ask for five minutes.
+const WATCHER_IDLE_NS_MAX: u64 = 600 * 1_000_000_000;
+/// Maximum number of consumers that one watcher has in a store. A program may watch many keys one by one.
+const WATCHER_CONSUMERS_MAX: u64 = 128;
 
 impl Keeper {
     /// Returns the consumer that a request names, unless it is hidden from the sender.
@@ -39,6 +46,71 @@ impl Keeper {
         let reason =
             "permission denied: a rule for a bucket allows only the client's own consumers, and no durable one";
         Err(ApiError::new(ErrorKind::NotPermitted, reason))
+    }
+
+    /// Shortens each time that would keep a watcher's consumer alive without its client.
+    pub(in crate::keeper) fn limit_watcher_times(
+        &self,
+        stream: &str,
+        config: &mut ConsumerConfig,
+        rights: &dyn Rights,
+    ) -> Result<(), ApiError> {
+        if !self.is_watcher(stream, &config.name, rights) {
+            return Ok(());
+        }
+        if config.pause_ns() > self.clock.ns {
+            let reason = "permission denied: a rule for a bucket allows no paused consumer; remove pause_until";
+            return Err(ApiError::new(ErrorKind::NotPermitted, reason));
+        }
+        for time_ns in [&mut config.inactive_threshold, &mut config.ack_wait].into_iter().chain(&mut config.backoff) {
+            *time_ns = WATCHER_IDLE_NS_MAX.min(*time_ns);
+        }
+        Ok(())
+    }
+
+    /// Keeps a watcher that adds a consumer within its share of the quota.
+    ///
+    /// Libraries leave a consumer behind for each listing of keys. So at the limit, the client's longest unused one is deleted.
+    pub(in crate::keeper) fn make_room_for_watcher(
+        &mut self,
+        stream: &str,
+        name: &str,
+        rights: &dyn Rights,
+    ) -> Result<(), StepError> {
+        if !self.is_watcher(stream, name, rights) {
+            return Ok(());
+        }
+        let quota = u64::from(self.quota.consumers);
+        let stream_id = self.catalog.stream_id(stream)?;
+        let bucket_max = limit(self.catalog.stream(stream_id)?.row.config.max_consumers).unwrap_or(quota);
+        self.cache.visit(self.catalog.consumers.len());
+
+        let creator = Some(AccountId::of_sender(rights));
+        let is_bucket = |id| self.catalog.stream(id).is_ok_and(|stream| stream.row.config.is_bucket());
+        let consumers = self.catalog.consumers.values();
+        let watches: Vec<_> =
+            consumers.filter(|one| !one.row.config.is_durable() && is_bucket(one.id.stream)).collect();
+        let own: Vec<_> = watches.iter().filter(|one| one.creator == creator).collect();
+        let in_bucket: Vec<_> = own.iter().copied().filter(|one| one.id.stream == stream_id).collect();
+        let has_share = |count: usize, max: u64| count as u64 >= (max / 4).clamp(1, WATCHER_CONSUMERS_MAX);
+        let (candidates, cause) = if has_share(in_bucket.len(), bucket_max) {
+            (in_bucket, "this client has its share of the bucket's watchers")
+        } else if has_share(own.len(), quota) {
+            (own, "this client has its share of the tenant's watchers")
+        } else if watches.len() as u64 >= quota - quota / 8 {
+            // A stolen site can invent client names.
+            (own, "the rest of the tenant's consumers_max is kept for readers of streams")
+        } else {
+            return Ok(());
+        };
+
+        let unused = candidates.into_iter().filter(|one| one.pulls.queue.is_empty());
+        let Some(oldest) = unused.min_by_key(|one| one.used_at).map(|one| one.id) else {
+            let reason =
+                format!("maximum consumers limit reached: {cause}; stop a watcher, or watch several keys with one");
+            return Err(ApiError::new(ErrorKind::TooManyConsumers, reason).into());
+        };
+        self.delete_consumer(oldest)
     }
 
     /// A client whose other rules let it move this consumer is no mere watcher.

@@ -146,6 +146,7 @@ impl Keeper {
             }
             Some(id) => id,
             None => {
+                self.make_room_for_watcher(stream, &config.name, &*operation.rights)?;
                 let id = done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?);
                 self.catalog.consumer_mut(id)?.creator = Some(AccountId::of_sender(&*operation.rights));
                 id
@@ -175,6 +176,7 @@ impl Keeper {
         let filters = config.filters()?;
         let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
         self.check_watcher(name, &config, old.map(|old| old.id), &*operation.rights)?;
+        self.limit_watcher_times(name, &mut config, &*operation.rights)?;
         if let Ok(id) = self.catalog.stream_id(name) {
             self.copies_view().check_bucket_name(id, &filters)?;
         }

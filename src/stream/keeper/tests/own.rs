@@ -88,3 +88,53 @@ fn a_refusal_explains_a_filter_that_misses_a_subject_by_its_wildcard() {
     let error = create(&mut home, "S", &json!({}));
     assert!(error["code"] == 403 && error["description"].as_str().unwrap().contains("not 's' itself"), "{error}");
 }
+
+fn home_with_watcher() -> Home {
+    let mut home = Home::new();
+    home.create("KV_b", json!({ "subjects": ["$KV.b.>"] }));
+    home.rights = watcher("r/anna");
+    home
+}
+
+#[test]
+fn no_setting_keeps_the_consumer_of_a_watcher_that_is_gone() {
+    const FIFTY_YEARS_NS: u64 = 50 * 365 * 86_400 * 1_000_000_000;
+    for mut config in [
+        json!({ "ack_policy": "none", "inactive_threshold": FIFTY_YEARS_NS }),
+        json!({ "ack_policy": "explicit", "ack_wait": FIFTY_YEARS_NS }),
+        json!({ "ack_policy": "explicit", "backoff": [FIFTY_YEARS_NS] }),
+    ] {
+        let mut home = home_with_watcher();
+        home.publish("$KV.b.key", "1");
+        config["name"] = "w".into();
+        assert_eq!(create(&mut home, "KV_b", &config), Value::Null);
+        assert_eq!(payloads(&home.pull("KV_b", "w", 1)), ["1"]);
+        home.pass(601_000);
+        assert!(home.keeper.catalog.consumers.is_empty(), "{config}");
+    }
+    let paused = json!({ "pause_until": "2200-01-01T00:00:00Z" });
+    assert_eq!(create(&mut home_with_watcher(), "KV_b", &paused)["code"], 403);
+}
+
+#[test]
+fn a_watcher_replaces_its_unused_consumers_and_cannot_use_up_the_quota() {
+    let mut home = home_with_watcher();
+    home.keeper.quota.consumers = 8;
+    for number in 0..20 {
+        assert_eq!(create(&mut home, "KV_b", &json!({ "name": format!("w{number}") })), Value::Null);
+        home.pass(1);
+    }
+    assert_eq!(home.keeper.catalog.consumers.len(), 2);
+    for name in ["w18", "w19"] {
+        home.send(&format!("$JS.API.CONSUMER.MSG.NEXT.KV_b.{name}"), "", "1");
+    }
+    assert_eq!(create(&mut home, "KV_b", &json!({}))["err_code"], 10026, "both are in use");
+
+    let admitted = ["r/a", "r/b", "r/c", "r/d", "r/e", "r/f"].map(|name| {
+        home.rights = watcher(name);
+        create(&mut home, "KV_b", &json!({})).is_null()
+    });
+    assert_eq!(admitted, [true, true, true, true, true, false]);
+    home.rights = Arc::new(All);
+    assert_eq!(create(&mut home, "KV_b", &json!({ "durable_name": "reader" })), Value::Null);
+}
