@@ -12,6 +12,7 @@
 //! | `$JS.plant.FC.CREDIT` | `$JS.FC.CREDIT` |
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
 use crate::name::{SiteName, count_dots, split_token};
@@ -27,6 +28,9 @@ pub const ALL_SITES: &str = "*";
 
 /// Number of tokens of a short acknowledgement subject after [`ACK_PREFIX`].
 const ACK_TOKENS: usize = 7;
+
+/// For each key-value bucket that a site mirrors under the same name, the store that has the original.
+pub type BucketOrigins = BTreeMap<String, String>;
 
 /// Name that addresses a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

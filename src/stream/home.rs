@@ -66,8 +66,8 @@ pub enum Action {
     Read(TenantKey, Vec<KeyRange>),
     /// Store all changes in one transaction, and call [`Home::stored`].
     Commit(Track, Vec<Changes>),
-    /// Subscribe to exactly these subjects, besides the requests of the API.
-    Subscribe(TenantKey, Vec<RawFilter>),
+    /// Subscribe to exactly these subjects, besides the requests of the API, and send writes for mirrored buckets to their origins.
+    Subscribe(TenantKey, Vec<RawFilter>, glocal_core::site::BucketOrigins),
     /// Tell all brokers that these subjects are deliver subjects of push consumers (true), or are none (false).
     Announce(TenantKey, Vec<(Arc<str>, bool)>),
     /// Send these messages, in order.
@@ -760,7 +760,7 @@ fn pass_on(actions: &mut Vec<Action>, faults: &mut Faults, tenant: TenantKey, me
     }
     if keeper.output.filters_changed {
         keeper.output.filters_changed = false;
-        actions.push(Action::Subscribe(tenant, keeper.filters()));
+        actions.push(Action::Subscribe(tenant, keeper.filters(), keeper.bucket_origins()));
     }
     let subjects = keeper.take_deliver_subjects();
     if !subjects.is_empty() {

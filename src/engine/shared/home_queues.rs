@@ -21,6 +21,7 @@ use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Charge;
+use glocal_core::site::BucketOrigins;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::Undelivered;
@@ -140,6 +141,8 @@ struct Tenants {
     copied: BTreeMap<TenantKey, StreamCopyQueue>,
     /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
     ports: HashMap<TenantKey, u64>,
+    /// Only tenants with mirrored buckets have an entry.
+    bucket_origins: HashMap<TenantKey, BucketOrigins>,
 }
 
 impl Lanes for Tenants {
@@ -300,6 +303,22 @@ impl Queues {
     /// Returns the session that was last noted for a tenant's site. It may have ended.
     pub(crate) fn port_of(&self, tenant: TenantKey) -> Option<u64> {
         self.0.with(|tenants| tenants.ports.get(&tenant).copied())
+    }
+
+    /// Notes the buckets that a tenant's site on this broker mirrors.
+    pub fn note_bucket_origins(&self, tenant: TenantKey, origins: BucketOrigins) {
+        self.0.with(|tenants| {
+            if origins.is_empty() {
+                tenants.bucket_origins.remove(&tenant);
+            } else {
+                tenants.bucket_origins.insert(tenant, origins);
+            }
+        });
+    }
+
+    /// Returns the store from which a tenant's site mirrors a key-value bucket.
+    pub(crate) fn bucket_origin(&self, tenant: TenantKey, bucket: &str) -> Option<String> {
+        self.0.with(|tenants| tenants.bucket_origins.get(&tenant)?.get(bucket).cloned())
     }
 
     /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.

@@ -113,7 +113,10 @@ impl Task {
                 let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
                 self.begin_commit(async move { Done::Stored(track, store.commit_in(track, changes).await) }.boxed());
             }
-            Action::Subscribe(tenant, filters) => self.subscribe(tenant, Subjects::Known(filters)),
+            Action::Subscribe(tenant, filters, origins) => {
+                self.context.shared.reliable.home.note_bucket_origins(tenant, origins);
+                self.subscribe(tenant, Subjects::Known(filters));
+            }
             Action::Announce(tenant, subjects) => self.announce_deliver_subjects(tenant, subjects),
             Action::Send(tenant, answers) => self.send(tenant, answers),
             Action::Report(tenant, reason) => match tenant.and_then(|tenant| self.id(tenant)) {

@@ -9,7 +9,7 @@ use glocal_core::access::bundle::{Confinement, Region};
 use glocal_core::guard::{Guard, off};
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::SiteName;
-use glocal_core::site::{Addressed, is_of_bucket, site_form};
+use glocal_core::site::{Addressed, BucketOrigins, is_of_bucket, site_form};
 
 use crate::keeper::{Answer, Keeper, Operation};
 
@@ -70,6 +70,23 @@ impl Keeper {
     /// Returns true if a subject that a client has got from some store leads to this one.
     pub(in crate::keeper) fn is_own_form(&self, subject: &str) -> bool {
         Addressed::parse(subject).map_or(SiteName::HOME, |addressed| addressed.store) == self.store_name()
+    }
+
+    /// Returns the origins of a site's mirrored key-value buckets. A mirror that renames its bucket or its keys is left out.
+    pub(crate) fn bucket_origins(&self) -> BucketOrigins {
+        if self.site().is_none() {
+            return BucketOrigins::new();
+        }
+        let streams = self.catalog.streams.values().filter(|stream| !stream.row.is_deleted);
+        let origins = streams.filter_map(|stream| {
+            let config = &stream.row.config;
+            let origin = config.mirror.as_ref().filter(|origin| origin.name == config.name)?;
+            let bucket = config.name.strip_prefix("KV_")?;
+            let store = origin.store()?;
+            let keeps_keys = origin.rules().all(|(_, renamed)| renamed.is_empty());
+            keeps_keys.then(|| (bucket.to_owned(), store.to_owned()))
+        });
+        origins.collect()
     }
 
     /// Answers a publish to a bucket that this store lacks. With sites, such a publish can name its store, and then has no

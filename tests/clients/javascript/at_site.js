@@ -29,7 +29,9 @@ const pulled = await streams.consumers.get("javascript", "pulled");
 const pushed = (await (await streams.consumers.getPushConsumer("javascript", "pushed")).consume())[Symbol.asyncIterator]();
 const bucket = await new Kvm(streams).open("config");
 const objects = await new Objm(streams).open("manuals");
-await assert.rejects(bucket.put("mode", "lost"), /is a mirror/);
+// The write names the site, and reaches the origin.
+const revision = await bucket.put("mode", "before");
+assert.equal((await (await new Kvm(jetstream(connection, { timeout })).open("config")).get("mode")).revision, revision);
 // The mirror shows each change a moment later.
 for (const size of [300000, 200000]) {
   await objects.putBlob({ name: "javascript" }, new Uint8Array(size));

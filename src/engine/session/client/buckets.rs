@@ -4,12 +4,14 @@
 //! NATS clients write keys and objects with plain subjects, whatever their domain, so such a publish must reach a site's own
 //! bucket. A client without a domain must then read that bucket, too. So all plain names of such a bucket get the site's form, as
 //! if the client had a nats-server of its own. A mirror has no subjects, and hides nothing. Other protocols name their store.
+//!
+//! Some libraries do put their domain before a key, without noticing that the bucket is a mirror. Such a write goes to the origin.
 
 use glocal_core::home::{API_PREFIX, HomeGroup};
 use glocal_core::limits::WORK_TABLE_NODE;
 use glocal_core::name::{Class, RawName};
 use glocal_core::quota::work::Work;
-use glocal_core::site::site_form;
+use glocal_core::site::{Addressed, site_form};
 use glocal_core::time::Time;
 use serde_json::Value;
 
@@ -23,7 +25,7 @@ const SITE_SEARCH_BYTES_MAX: usize = 2048;
 /// Store for a plain name.
 enum Choice {
     Home,
-    /// The site, with this form of the name.
+    /// The store that this form of the name addresses.
     Site(String),
     /// The site has not read the subjects of its streams yet.
     Undecided,
@@ -62,6 +64,10 @@ impl Client {
         let section = tenant.section();
         let site = section.store_at(&identity.shared.node)?.site?;
         let name = std::str::from_utf8(outgoing.name).ok()?;
+        if let Some(addressed) = Addressed::parse(name).filter(|name| name.is_publish() && name.store == site.as_str())
+        {
+            return self.choose_origin(identity, &addressed.home_form());
+        }
         let sample = sample_subject(name, outgoing.payload, work)?;
         let sample = RawName::parse(sample.as_bytes()).ok()?;
         let table = tenant.table();
@@ -74,6 +80,17 @@ impl Client {
         // A site that cannot read its streams subscribes to everything, and answers with its reason.
         let is_own = subscriptions.iter().any(|sub| sub.queue().and_then(HomeGroup::of).is_some());
         Some(if is_own { Choice::Site(site_form(site.as_str(), name)) } else { Choice::Home })
+    }
+
+    /// Returns the origin for a write that names this site, or `None` if the site does not mirror its bucket.
+    fn choose_origin(&self, identity: &Identity, subject: &str) -> Option<Choice> {
+        let tenant = &self.quota.tenant;
+        let (bucket, _key) = subject.strip_prefix("$KV.")?.split_once('.')?;
+        if tenant.table().is_unopened() {
+            return Some(Choice::Undecided);
+        }
+        let store = identity.shared.reliable.home.bucket_origin(tenant.key(), bucket)?;
+        Some(Choice::Site(site_form(&store, subject)))
     }
 
     /// Lets a message wait until the site has read its streams, or refuses it after the longest wait.

@@ -248,7 +248,7 @@ impl<'r, 'm> Run<'r, 'm> {
                 changes.into_iter().for_each(|changes| self.apply(changes));
                 once(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
             }
-            Action::Subscribe(_, filters) => {
+            Action::Subscribe(_, filters, _) => {
                 once(self.meter, Kind::Subjects, || drop(self.port.subscribe(&self.site.shared, Some(&filters))));
             }
             Action::Send(_, answers) => self.send(answers),
