@@ -27,7 +27,8 @@ MQTT=$(free_ports 1)
 # rule ACCESS LINE…: for the client 'program'.
 rule() { printf '%s\n' '[[rule]]' 'region = "hq"' 'agent = "program"' 'effect = "allow"' "access = \"$1\"" "${@:2}"; }
 says() { grep -E -- "$1" <<<"$(on "${@:2}" 2>&1)"; }
-as_program() { timeout 300 "$@" "$(joined program nats)" "$(joined program root)" "$(joined program cert)" "$(joined program key)"; }
+as_client() { timeout 300 "${@:2}" "$(joined "$1" nats)" "$(joined "$1" root)" "$(joined "$1" cert)" "$(joined "$1" key)"; }
+as_program() { as_client program "$@"; }
 as_press() { "$1" -V 5 -h 127.0.0.1 -p "$MQTT" --cafile "$(joined press root)" --cert "$(joined press cert)" --key "$(joined press key)" "${@:2}"; }
 
 # answers_an_order OPTION…: the press waits for one order with these options, and answers at its response topic.
@@ -45,7 +46,7 @@ on hq tenant show --streams >"$MESH_DIR/run/shown.toml"
 check "nor does the output of 'show'" on hq tenant diff "$MESH_DIR/run/shown.toml"
 check 'which keeps the unlimited deliveries' grep 'deliveries = "unlimited"' "$MESH_DIR/run/shown.toml"
 must 'a site joins' join_broker plant/b1 acme --site --mqtt-port "$MQTT"
-for client in plant/press hq/reader hq/program; do must "$client joins" join_agent "acme/$client" "${client#*/}"; done
+for client in plant/press plant/panel hq/reader hq/program; do must "$client joins" join_agent "acme/$client" "${client#*/}"; done
 must 'the site has the stream' eventually 30 on hq tenant apply "$FILE" --wait
 must 'the press stores a reading' as_press mosquitto_pub -q 1 -t readings/plant/press -m 71
 must 'a setting is stored' on hq kv put config speed 7
@@ -95,4 +96,17 @@ check 'nats-py' as_program "$CLIENTS/python/.venv/bin/python" "$CLIENTS/python/p
 check 'nats.js' as_program node "$CLIENTS/javascript/purposes.js"
 check "another's consumer of the bucket has not moved" says 7 hq stream pull KV_config --consumer theirs --ack
 check 'the file still has no difference' on hq tenant diff "$MESH_DIR/run/program.toml"
+
+say "── the manual's recipe for each client's own part"
+{
+    cat "$FILE"
+    sed -n '/^### Give each client its own part/,/^```$/p' "$REPO/docs/TENANT-FILE.md" | sed '1,/^```toml/d; $d'
+    printf '%s\n' '[[rule]]' 'effect = "allow"' 'access = "write"' 'bucket = "config"' 'filter = "{region}.{agent}.>"'
+} >"$MESH_DIR/run/parts.toml"
+must 'the rules are applied' on hq tenant apply "$MESH_DIR/run/parts.toml" --wait
+must 'the press has a key' on hq kv put config plant.press.speed 9
+must 'another region has a reading' on hq stream put readings.hq.admin secret
+check 'the press reads its key' eventually 20 says '^9' press kv get config plant.press.speed --raw --site plant
+check 'the panel cannot' fails_with 'permission' on panel kv get config plant.press.speed --site plant
+check 'nats-py reads and writes only its part' as_client panel "$CLIENTS/python/.venv/bin/python" "$CLIENTS/python/own_part.py"
 summary

@@ -17,6 +17,8 @@ use super::steps::{Held, Steps};
 use crate::stream::at_sites;
 use crate::stream::settings::{collide, covers, own_subjects};
 
+const RECIPE: &str = "see 'Give each client its own part' in TENANT-FILE.md";
+
 /// What a rule by purpose may name.
 pub(super) struct Known<'k> {
     pub(super) held: &'k Held,
@@ -56,11 +58,13 @@ impl Known<'_> {
     }
 
     fn rules_of(&self, purpose: &Purpose) -> Result<Vec<AgentRule>, String> {
+        let part = &purpose.part;
         let mut rights = match &purpose.target {
-            Target::Stream { name, .. } if purpose.write => Rights::to_publish(self.stream(name)?)?,
-            Target::Stream { name, consumers } => self.to_consume(self.stream(name)?, consumers)?,
+            Target::Stream { name, .. } if purpose.write => Rights::to_publish(self.stream(name)?, part)?,
+            Target::Stream { name, consumers } => self.to_consume(self.stream(name)?, consumers, part)?,
             Target::Bucket { name, has_objects } => {
-                Rights::to_use_bucket(self.bucket_kind(name, *has_objects)?, name, purpose.write)
+                let kind = self.bucket_kind(name, *has_objects)?;
+                Rights::to_use_bucket(kind, name, bucket_subjects(kind, name, part)?, purpose.write)
             }
         };
         rights.read.extend([format!("{REPLY_TOKEN}.{}.>", purpose.owner()), AgentRule::OWN_MARK.to_owned()]);
@@ -90,7 +94,7 @@ impl Known<'_> {
         }
     }
 
-    fn to_consume(&self, config: &StreamConfig, consumers: &[String]) -> Result<Rights, String> {
+    fn to_consume(&self, config: &StreamConfig, consumers: &[String], part: &[RawFilter]) -> Result<Rights, String> {
         let stream = &config.name;
         let mut rights = Rights::default();
         rights.allow_reading(stream);
@@ -99,6 +103,12 @@ impl Known<'_> {
             rights.allow_requests(&["CONSUMER.INFO", "CONSUMER.MSG.NEXT", "CONSUMER.RESET"], &consumer);
             rights.write.push(format!("$JS.ACK.{consumer}.*.*.*.*.*"));
             let filters = self.declared_filters(stream, name);
+            if filters.is_some() && !part.is_empty() {
+                return Err(format!(
+                    "the [[consumer]] '{name}' already decides what its readers get; remove it, so that each reader creates its own, \
+                     or remove this rule's filter or topic; {RECIPE}"
+                ));
+            }
             if filters.is_none() {
                 // The file does not have this consumer, so its readers manage it. Libraries put its filter behind its name.
                 rights.allow_requests(&["CONSUMER.CREATE", "CONSUMER.DURABLE.CREATE", "CONSUMER.DELETE"], &consumer);
@@ -106,7 +116,12 @@ impl Known<'_> {
             }
             match filters.filter(|filters| !filters.is_empty()) {
                 Some(filters) => rights.read.extend(filters),
-                None => rights.read.extend(all_subjects(config)?),
+                None if part.is_empty() => rights.read.extend(all_subjects(config)?),
+                None => {
+                    // A stream that copies without a filter can have any subject.
+                    let subjects = all_subjects(config).unwrap_or_else(|_| vec![">".to_owned()]);
+                    rights.read.extend(narrowed(stream, subjects, part)?);
+                }
             }
         }
         Ok(rights)
@@ -160,22 +175,21 @@ impl Known<'_> {
 }
 
 impl Rights {
-    fn to_publish(config: &StreamConfig) -> Result<Self, String> {
+    fn to_publish(config: &StreamConfig, part: &[RawFilter]) -> Result<Self, String> {
         let write: Vec<_> = own_subjects(config).cloned().collect();
         if write.is_empty() {
             return Err(format!("the stream '{}' only copies, and has no subjects to write", config.name));
         }
-        Ok(Self { write, ..Self::default() })
+        Ok(Self { write: narrowed(&config.name, write, part)?, ..Self::default() })
     }
 
-    fn to_use_bucket(kind: BucketKind, name: &str, write: bool) -> Self {
+    fn to_use_bucket(kind: BucketKind, name: &str, subjects: Vec<String>, write: bool) -> Self {
         let stream = kind.stream(name);
         let has_objects = kind == BucketKind::Objects;
-        let subjects = format!("{}.{name}.>", if has_objects { "$O" } else { "$KV" });
         let mut rights = Self::default();
         // A library reads an object's description before it replaces the object.
         if !write || has_objects {
-            rights.read.push(subjects.clone());
+            rights.read.clone_from(&subjects);
             rights.allow_reading(&stream);
             rights.allow_requests(&["DIRECT.GET", "CONSUMER.CREATE"], &stream);
             rights.allow_requests(&["DIRECT.GET", "CONSUMER.CREATE"], &format!("{stream}.>"));
@@ -183,7 +197,7 @@ impl Rights {
             rights.write.push(format!("$JS.FC.{stream}.*.*"));
         }
         if write {
-            rights.write.push(subjects);
+            rights.write.extend(subjects);
             rights.allow_requests(&["STREAM.INFO"], &stream);
         }
         if write && has_objects {
@@ -201,6 +215,42 @@ impl Rights {
     fn allow_requests(&mut self, requests: &[&str], names: &str) {
         self.write.extend(requests.iter().map(|request| format!("$JS.API.{request}.{names}")));
     }
+}
+
+/// Returns the filters of `part`, or all subjects without any. A rule for a stream must give no permission outside of it.
+fn narrowed(stream: &str, subjects: Vec<String>, part: &[RawFilter]) -> Result<Vec<String>, String> {
+    let Some(last) = part.last() else { return Ok(subjects) };
+    let is_inside = |filter: &&RawFilter| subjects.iter().any(|subject| covers(subject, filter.as_str()));
+    if !is_inside(&last) {
+        let subjects = some(subjects.iter());
+        return Err(format!(
+            "'{last}' is not within the subjects of the stream '{stream}', which are {subjects}; {RECIPE}"
+        ));
+    }
+    // The topic `a/#` also gives the filter `a`, which the stream may lack.
+    Ok(part.iter().filter(is_inside).map(ToString::to_string).collect())
+}
+
+/// Returns the subjects of the keys in `part`, or those of the whole bucket without any.
+fn bucket_subjects(kind: BucketKind, name: &str, part: &[RawFilter]) -> Result<Vec<String>, String> {
+    let has_objects = kind == BucketKind::Objects;
+    let prefix = format!("{}.{name}.", if has_objects { "$O" } else { "$KV" });
+    if part.is_empty() {
+        return Ok(vec![format!("{prefix}>")]);
+    }
+    if has_objects {
+        return Err(
+            "a rule cannot select some objects of a bucket; give these clients a bucket of their own".to_owned()
+        );
+    }
+    let subject_of = |filter: &RawFilter| {
+        let keys = filter.as_str().strip_prefix(&prefix).unwrap_or(filter.as_str());
+        if keys.contains(['$', '%']) {
+            return Err(format!("'{filter}' matches no key of the bucket '{name}'; {RECIPE}"));
+        }
+        Ok(format!("{prefix}{keys}"))
+    };
+    part.iter().map(subject_of).collect()
 }
 
 /// Returns the subjects that a consumer of a whole stream reads. Fails unless the stream's settings name them all.

@@ -5,7 +5,7 @@ use glocal_core::access::bundle::{AgentRule, PlaceholderError};
 use glocal_core::name::{Label, RawFilter};
 use glocal_settings::{At, Problem, RawValue, Reader};
 
-use super::rules::Clients;
+use super::rules::{Clients, read_filters};
 use super::values::word;
 
 /// Keys that only a rule by purpose has.
@@ -19,6 +19,8 @@ pub struct Purpose {
     pub write: bool,
     /// Thing that the clients may use.
     pub target: Target,
+    /// Subjects of the stream, or keys of the bucket, to which the rule is narrowed. Empty if it covers all.
+    pub part: Vec<RawFilter>,
     /// Place of the table, for later errors.
     pub place: Problem,
 }
@@ -71,16 +73,24 @@ pub(super) fn read_purpose(table: &Reader<'_>, region: Option<&Label>) -> Option
     if word(table, "effect", &[("allow", false), ("deny", true)]) == Some(true) {
         table
             .at_key("effect")
-            .report("a rule for a stream or a bucket can only allow; a deny rule needs a filter or a topic");
+            .report("a rule for a stream or a bucket can only allow; a deny rule has only a filter or a topic");
     }
     let write = word(table, "access", &[("read", false), ("write", true)]);
-    for filter in ["filter", "topic"].into_iter().filter_map(|key| table.value(key)) {
-        filter.report(
-            "set only one of filter, topic, stream and bucket; to narrow a reader, give its [[consumer]] subjects",
-        );
-    }
+    let part = read_part(table);
     let target = read_target(table, write)?;
-    Some(Purpose { clients, write: write?, target, place: table.at.problem("") })
+    Some(Purpose { clients, write: write?, target, part: part?, place: table.at.problem("") })
+}
+
+/// Reads the optional key `filter` or `topic`.
+fn read_part(table: &Reader<'_>) -> Option<Vec<RawFilter>> {
+    if table.value("filter").is_none() && table.value("topic").is_none() {
+        return Some(Vec::new());
+    }
+    let filters = read_filters(table)?;
+    if let Err(error) = PlaceholderError::check_rule(filters.value.last()?, false) {
+        filters.report(error.to_string());
+    }
+    Some(filters.value)
 }
 
 fn read_target(table: &Reader<'_>, write: Option<bool>) -> Option<Target> {

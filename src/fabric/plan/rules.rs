@@ -89,7 +89,7 @@ pub(super) fn read_granted(table: &Reader<'_>, source: PlanOrigin) -> Option<Raw
 }
 
 /// Reads the key `filter` or `topic`.
-fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilter>>> {
+pub(super) fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilter>>> {
     let filters = match table.value("topic") {
         Some(topic) => {
             if let Some(filter) = table.value("filter") {
