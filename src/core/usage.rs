@@ -4,13 +4,16 @@
 //! a random id, and its figures only grow. So a record can be sent twice or come back from a backup, and nothing counts twice. A [`Summary`]
 //! adds the records of all brokers.
 
+mod calendar;
 mod day;
 mod record;
+mod sizes;
 mod summary;
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub use calendar::Calendar;
 pub use day::Day;
 pub use record::{Ending, Heading, Record, RecordError, Row, split_records};
 pub use summary::{By, Gap, GapKind, Sum, Summary};

@@ -232,14 +232,24 @@ impl Record {
             return Vec::new();
         }
         let ending = if self.heading.ending == Ending::Killed { Ending::Unknown } else { Ending::Stopped };
+        let of_day = |day| self.sizes_under(Heading { day, id: random(), ending, ..Heading::default() });
+        Day(self.heading.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
+    }
+
+    /// Returns a record with this heading that has only the stored sizes.
+    #[must_use]
+    pub fn sizes_under(&self, heading: Heading) -> Self {
         let stored =
             |(key, row): (&Key, &Row)| Some((key.clone(), Row { stored: Some(row.stored.clone()?), ..Row::default() }));
-        let of_day = |day| Self {
-            heading: Heading { day, id: random(), ending, ..Heading::default() },
-            rows: self.rows.iter().filter_map(stored).collect(),
-            changed: BTreeSet::new(),
-        };
-        Day(self.heading.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
+        Self { heading, rows: self.rows.iter().filter_map(stored).collect(), changed: BTreeSet::new() }
+    }
+
+    /// Marks the stored sizes as not belonging to this day. The mark is the size 0, which no sample has.
+    pub(super) fn withdraw_sizes(&mut self) {
+        for (_, bytes) in self.rows.values_mut().filter_map(|row| row.stored.as_mut()) {
+            *bytes = 0;
+        }
+        self.heading.revision += 1;
     }
 
     /// Removes the rows of the tenants for which `is_removed` returns true. Returns these tenants.

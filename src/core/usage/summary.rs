@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hashbrown::HashMap;
 
 use super::record::{Line, body, heading_in};
+use super::sizes::{DaySizes, Sizes, raise};
 use super::{Counts, Day, Ending, Heading};
 use crate::time::UnixTime;
 
@@ -83,8 +84,9 @@ pub struct Summary {
     /// Index in `sums`, by tenant, removal and part.
     places: HashMap<(usize, bool, usize), usize>,
     day: Day,
-    /// Size of each store on that day, by its sum and its name. Both brokers of a cell may report the same store.
-    stores: HashMap<(usize, usize), u64>,
+    /// Stored sizes on that day, by broker.
+    sizes: HashMap<usize, DaySizes>,
+    today: Option<Day>,
     headings: BTreeMap<String, BTreeMap<Day, Vec<Heading>>>,
 }
 
@@ -93,6 +95,11 @@ impl Summary {
     #[must_use]
     pub fn new(by: By, only: Option<String>, removals: BTreeMap<String, UnixTime>) -> Self {
         Self { by, only, removals, ..Self::default() }
+    }
+
+    /// Leaves out the stored sizes of days that have not come yet. Only a wrong clock writes them.
+    pub const fn set_today(&mut self, today: Day) {
+        self.today = Some(today);
     }
 
     /// Adds the whole text of a record. A damaged one marks its day. Returns true if it has a row that is shown.
@@ -108,21 +115,25 @@ impl Summary {
         };
         let part = (self.names.number(&part), part.as_str());
         let (mut heading, mut is_whole, mut is_shown) = (None, true, false);
+        let mut sizes = Sizes::new();
         for line in body(text).unwrap_or_default().lines() {
             if let Some(found) = heading_in(line) {
                 heading = Some(found);
             } else if self.only.as_ref().is_none_or(|only| line.split(' ').next() == Some(only)) {
                 let line = Line::parse(line);
                 is_whole &= line.is_some();
-                is_shown |= line.is_some_and(|line| self.add_line(&line, part));
+                is_shown |= line.is_some_and(|line| self.add_line(&line, part, &mut sizes));
             }
         }
         let heading = heading.filter(|_| is_whole).unwrap_or(Heading { ending: Ending::Killed, ..Heading::default() });
+        if self.today.is_none_or(|today| day <= today) {
+            self.sizes.entry(self.names.number(broker)).or_default().add(heading, sizes);
+        }
         self.headings.entry(broker.to_owned()).or_default().entry(day).or_default().push(heading);
         is_shown
     }
 
-    fn add_line(&mut self, line: &Line<'_>, part: (usize, &str)) -> bool {
+    fn add_line(&mut self, line: &Line<'_>, part: (usize, &str), sizes: &mut Sizes) -> bool {
         let is_removed = self.removals.get(line.tenant).is_some_and(|removal| line.since < removal.0);
         if is_removed && self.only.is_some() {
             return false;
@@ -141,8 +152,7 @@ impl Summary {
             line.edges.iter().for_each(|(_, bytes)| grow(&mut sum.edge_bytes, *bytes));
         }
         if let Some((store, bytes)) = line.stored {
-            let peak = self.stores.entry((place, self.names.number(store))).or_default();
-            *peak = bytes.max(*peak);
+            raise(sizes, [((place, self.names.number(store)), bytes)]);
         }
         true
     }
@@ -155,8 +165,13 @@ impl Summary {
     }
 
     fn end_day(&mut self) {
+        // Both brokers of a cell may report the same store.
+        let mut stores = Sizes::new();
+        for (_, sizes) in self.sizes.drain() {
+            raise(&mut stores, sizes.chosen());
+        }
         let mut stored = HashMap::<usize, u64>::new();
-        for ((place, _), bytes) in self.stores.drain() {
+        for ((place, _), bytes) in stores {
             grow(stored.entry(place).or_default(), bytes);
         }
         for (place, bytes) in stored {

@@ -126,3 +126,46 @@ fn only_requests_to_stores_do_not_count() {
     let requests = ["$JS.API.DIRECT.GET.KV_b.$KV.b.k", "$JS.ACK.s.c", "$JS.FC.CREDIT", "$JS.plant.API.INFO"];
     assert!(!requests.into_iter().any(is_counted));
 }
+
+/// Returns the stored byte-days of a broker whose clock shows these days in turn, each with its highest and its last size.
+fn byte_days(days: &[(i64, u64, u64)]) -> u64 {
+    let today = Day(days.last().unwrap().0);
+    let mut calendar = Calendar::default();
+    let mut records = Vec::new();
+    for (index, &(day, peak, last)) in days.iter().enumerate() {
+        let ended = record(day, 1, peak, Ending::Midnight);
+        match days.get(index + 1) {
+            Some(next) => records.extend(calendar.turn(ended, &record(day, 0, last, Ending::Open), Day(next.0), || 1)),
+            None => records.push(ended),
+        }
+    }
+    records.sort_by_key(|record| record.heading.day);
+    let mut summary = Summary::default();
+    summary.set_today(today);
+    for record in records {
+        summary.add("a", record.heading.day, &record.text());
+    }
+    let sum = summary.finish().remove(0);
+    assert_eq!(sum.counts[0], days.len() as u64, "no message is lost");
+    sum.stored_byte_days
+}
+
+#[test]
+fn a_clock_that_was_ahead_bills_nothing_for_the_days_after_a_deletion() {
+    let deleted = [(100, 7, 7), (118, 7, 7), (100, 7, 0)];
+    let each_day = Vec::from_iter((101..=120).map(|day| (day, 0, 0)));
+    for later in [&[][..], &each_day[..], &[(118, 0, 0)][..], &[(120, 0, 0)][..]] {
+        assert_eq!(byte_days(&[&deleted[..], later].concat()), 7, "{later:?}");
+    }
+    assert_eq!(byte_days(&[(100, 7, 7), (118, 7, 7), (100, 7, 7), (120, 7, 7)]), 21 * 7, "nothing was deleted");
+}
+
+#[test]
+fn a_clock_that_was_behind_bills_nothing_for_earlier_days() {
+    assert_eq!(byte_days(&[(99, 1, 1), (100, 7, 7), (82, 7, 7), (100, 7, 7), (101, 7, 7)]), 1 + 7 + 7);
+}
+
+#[test]
+fn a_pause_carries_the_last_size_and_not_the_peak() {
+    assert_eq!(byte_days(&[(1, 100, 2), (4, 2, 2)]), 100 + 3 * 2);
+}

@@ -13,7 +13,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::name::SiteName;
 use glocal_core::tenant::Tenant;
-use glocal_core::usage::{Day, Ending, Figure, Record, RecordError, Row};
+use glocal_core::usage::{Calendar, Day, Ending, Figure, Heading, Record, RecordError, Row};
 use glocal_stream::home::Survey;
 use parking_lot::Mutex;
 
@@ -37,6 +37,11 @@ pub(crate) struct Meter(Arc<Mutex<State>>);
 struct State {
     shelf: Shelf,
     record: Record,
+    calendar: Calendar,
+    /// Stored sizes at the last sample. A pause carries these over, because the record has only the day's peaks.
+    latest: Record,
+    /// Contents of their file, if that belongs to the present record.
+    saved_sizes: Option<Record>,
     /// Finished records that are not on the shelf yet.
     unshelved: Vec<Record>,
     /// Bytes that may still be appended. With `None`, the file must be written anew.
@@ -66,6 +71,8 @@ impl Meter {
         let shelf = Shelf::own(&context.config().state_dir);
         let mut record = Record::new(Day::of(unix_now()), random_id());
         let mut unshelved = Vec::new();
+        let mut calendar = Calendar::default();
+        let mut latest = Record::default();
         match shelf.current() {
             Ok(None) => {}
             Ok(Some(Ok(mut previous))) => {
@@ -73,8 +80,8 @@ impl Meter {
                     previous.heading.ending = Ending::Killed;
                 }
                 record.heading.follows_loss = previous.heading.ending == Ending::Killed;
-                unshelved = previous.fill_pause(record.heading.day, random_id);
-                unshelved.push(previous);
+                latest = shelf.latest_sizes(&previous).unwrap_or_else(|| previous.clone());
+                unshelved = calendar.turn(previous, &latest, record.heading.day, random_id);
             }
             unreadable => {
                 set_aside(&shelf, unreadable);
@@ -83,8 +90,18 @@ impl Meter {
         }
         let since = context.shared.tenants().iter().map(|tenant| (tenant.key(), since_of(tenant))).collect::<Vec<_>>();
         let since = since.into_iter().filter(|(_, since)| *since != 0).collect();
-        let mut state =
-            State { shelf, record, unshelved, room: None, refusals: BTreeMap::new(), since, has_failed: false };
+        let mut state = State {
+            shelf,
+            record,
+            calendar,
+            latest,
+            saved_sizes: None,
+            unshelved,
+            room: None,
+            refusals: BTreeMap::new(),
+            since,
+            has_failed: false,
+        };
         state.save();
         let meter = Self(Arc::new(Mutex::new(state)));
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(meter.clone().run(context.clone())));
@@ -165,6 +182,9 @@ impl State {
                 *edges.entry(tenant.own()).or_default().entry(link.edge().name().to_string()).or_default() += bytes;
             }
         }
+        if survey.is_some() {
+            self.latest = Record::default();
+        }
         for tenant in context.shared.tenants().iter_ever() {
             let key = tenant.key();
             let bytes =
@@ -184,6 +204,8 @@ impl State {
             let since = if present == 0 { self.since.remove(&key) } else { self.since.insert(key, present) };
             has_new_revocation |= present > since.unwrap_or(0);
             if row != Row::default() {
+                let size = Row { stored: row.stored.clone(), ..Row::default() };
+                self.latest.add(tenant.id().as_str(), present, size);
                 self.record.add(tenant.id().as_str(), since.unwrap_or(0), row);
             }
         }
@@ -211,10 +233,12 @@ impl State {
     fn end_record(&mut self, next: Option<Day>) {
         self.record.take_changes();
         self.record.heading.ending = if next.is_some() { Ending::Midnight } else { Ending::Stopped };
-        self.unshelved.push(self.record.clone());
         if let Some(day) = next {
-            self.unshelved.extend(self.record.fill_pause(day, random_id));
-            self.record = Record::new(day, random_id());
+            let ended = std::mem::replace(&mut self.record, Record::new(day, random_id()));
+            self.unshelved.extend(self.calendar.turn(ended, &self.latest, day, random_id));
+            self.saved_sizes = None;
+        } else {
+            self.unshelved.push(self.record.clone());
         }
         self.room = None;
     }
@@ -249,6 +273,21 @@ impl State {
             file.write_all(changes.as_bytes())?;
             file.sync_data()?;
         }
+        self.write_sizes()?;
         if has_finished { self.shelf.keep_latest_days() } else { Ok(()) }
+    }
+
+    /// Saves the latest sizes, unless the next start would find them anyway.
+    fn write_sizes(&mut self) -> io::Result<()> {
+        let Heading { day, id, revision, .. } = self.record.heading;
+        let heading = Heading { day, id, ..Heading::default() };
+        let latest = self.latest.sizes_under(heading);
+        let known = self.saved_sizes.as_ref().unwrap_or(&self.record).sizes_under(heading);
+        // A record without a sample has no peaks yet.
+        if revision > 0 && latest != known {
+            self.shelf.set_latest_sizes(&latest)?;
+            self.saved_sizes = Some(latest);
+        }
+        Ok(())
     }
 }

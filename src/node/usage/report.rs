@@ -161,6 +161,7 @@ pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<
     let sources = sources(state_dir, own, &expected)?;
     let is_narrow = only.is_some();
     let mut summary = Summary::new(by, only, removals);
+    summary.set_today(today);
     let mut shown = BTreeSet::new();
     for day in from.through(to) {
         for source @ Source { broker, names, current, .. } in &sources {

@@ -21,6 +21,7 @@ const USAGE_KEPT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Name of the directory in `state_dir`.
 pub const DIRECTORY: &str = "usage";
 const CURRENT: &str = "current";
+const SIZES: &str = "sizes";
 const BROKERS: &str = "brokers";
 const OPEN: &str = ".open";
 const SETTLED: &str = "settled";
@@ -105,6 +106,16 @@ impl Shelf {
 
     pub(super) fn current_file(&self) -> PathBuf {
         self.0.join(CURRENT)
+    }
+
+    /// Returns the latest stored sizes of a record, if they have ever been below its peaks.
+    pub(super) fn latest_sizes(&self, record: &Record) -> Option<Record> {
+        let sizes = self.read(SIZES).ok()??.ok()?;
+        (sizes.heading.id == record.heading.id).then_some(sizes)
+    }
+
+    pub(super) fn set_latest_sizes(&self, sizes: &Record) -> io::Result<()> {
+        self.write(&self.0.join(SIZES), &sizes.text())
     }
 
     /// Stores a record, unless a better version is there.

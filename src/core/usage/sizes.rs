@@ -1,0 +1,47 @@
+//! Chooses the stored sizes of one broker on one day, for which a wrong clock or a restore can leave conflicting records.
+
+use hashbrown::HashMap;
+
+use super::{Ending, Heading};
+
+/// Bytes in each store, by the number of its sum and that of its name.
+pub(super) type Sizes = HashMap<(usize, usize), u64>;
+
+#[derive(Debug, Default)]
+pub(super) struct DaySizes {
+    /// The highest sizes that the broker has measured, if it has run.
+    measured: Option<Sizes>,
+    /// The lowest sizes that it has carried over, when it took the day for part of a pause.
+    carried: Option<Sizes>,
+}
+
+impl DaySizes {
+    pub(super) fn add(&mut self, heading: Heading, sizes: Sizes) {
+        let is_withdrawn = sizes.values().any(|bytes| *bytes == 0);
+        if is_withdrawn {
+            return;
+        }
+        let is_of_pause = heading.revision == 0 && matches!(heading.ending, Ending::Stopped | Ending::Unknown);
+        if !is_of_pause {
+            raise(self.measured.get_or_insert_default(), sizes);
+        } else if let Some(carried) = &mut self.carried {
+            for (store, bytes) in carried {
+                *bytes = sizes.get(store).copied().unwrap_or(0).min(*bytes);
+            }
+        } else {
+            self.carried = Some(sizes);
+        }
+    }
+
+    pub(super) fn chosen(self) -> Sizes {
+        self.measured.or(self.carried).unwrap_or_default()
+    }
+}
+
+/// Keeps the higher size of each store.
+pub(super) fn raise(peaks: &mut Sizes, sizes: impl IntoIterator<Item = ((usize, usize), u64)>) {
+    for (store, bytes) in sizes {
+        let peak = peaks.entry(store).or_default();
+        *peak = bytes.max(*peak);
+    }
+}
