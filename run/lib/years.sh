@@ -8,18 +8,21 @@
 #   HOST/net           its network, with the default ports and one link to the test's own network, which is the router
 #   HOST/clock         the error of its wall clock
 YEARS=${BASH_SOURCE[0]%/*}/../../tests/years
-declare -A NETWORK_OF=([hq]=10.85.1 [east]=10.85.2 [west]=10.85.3 [north]=10.85.4 [south]=10.85.5)
+declare -A NETWORK_OF=([hq]=10.85.1 [east]=10.85.2 [west]=10.85.3 [north]=10.85.4 [south]=10.85.5 [relay]=10.85.6 [sql]=10.85.7)
 
 # enter COMMAND…: runs the command in new namespaces. A user who is not root needs one of users, too.
 enter() {
-    local options=(--net --mount --pid --fork --kill-child --mount-proc)
+    local options=(--net --mount --ipc --pid --fork --kill-child --mount-proc)
     unshare "${options[@]}" true 2>/dev/null || options+=(--map-root-user)
     # The shell stays as process 1, which collects the brokers that have ended.
     PATH=$PATH:/usr/sbin:/sbin YEARS_ENTERED=1 unshare "${options[@]}" bash -c '"$@"; exit' _ "$@"
 }
 
 # probe: succeeds if this machine allows all that the test needs.
-probe() { enter sh -c 'ip link add one type veth peer name two && ip rule add iif one blackhole && mount -t tmpfs none /tmp'; }
+probe() {
+    enter sh -c 'ip link add one type veth peer name two && ip rule add iif one blackhole && mount -t tmpfs none /tmp &&
+        unshare --map-user=nobody true'
+}
 
 # make_machines DIRECTORY: makes the machines there.
 make_machines() {
@@ -65,6 +68,39 @@ use_clock_of() {
 
 # on HOST ARGUMENT…: runs glocal there.
 on() { (exec_on "$1" "$MESH_BIN" "${@:2}"); }
+
+# ── The database is on the router, and has the real time. The forward runs on the host 'sql'.
+
+# run_postgres PROGRAM ARGUMENT…: PostgreSQL refuses to run as root, and a user namespace may have no other user to switch to.
+run_postgres() (
+    # shellcheck source=run/lib/postgres.sh
+    source "$YEARS/../../run/lib/postgres.sh"
+    LC_ALL=C exec unshare --map-user=nobody "$(postgres_bin)/$1" "${@:2}"
+)
+
+create_database() {
+    local address=${NETWORK_OF[sql]}.1
+    ip link set lo up
+    run_postgres initdb --pgdata database --username postgres --no-sync --no-locale --encoding UTF8 --auth trust || return
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=database \
+        -addext basicConstraints=critical,CA:FALSE -addext "subjectAltName=IP:$address" \
+        -keyout database/server.key -out database/server.crt || return
+    printf '%s\n' "listen_addresses = '127.0.0.1,$address'" "unix_socket_directories = ''" 'ssl = on' 'shared_buffers = 8MB' \
+        'dynamic_shared_memory_type = mmap' >>database/postgresql.conf
+    echo "hostssl all glocal ${NETWORK_OF[sql]}.2/32 scram-sha-256" >>database/pg_hba.conf
+    (umask 077 && echo right >sql/password)
+    start_database && query "CREATE ROLE glocal LOGIN PASSWORD 'right'; GRANT CREATE ON SCHEMA public TO glocal"
+}
+
+start_database() { run_postgres pg_ctl start --pgdata database --log database.log --wait --timeout 120 --silent; }
+crash_database() { run_postgres pg_ctl stop --pgdata database --mode immediate --wait --timeout 120 --silent; }
+query() { run_postgres psql 'postgresql://postgres@127.0.0.1/postgres?sslmode=disable' -XqAt --command "$1"; }
+end_database_sessions() { query "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'glocal'"; }
+
+start_forward() {
+    (exec_on sql "$MESH_BIN" forward --stream readings --to "postgresql://glocal@${NETWORK_OF[sql]}.1/postgres" \
+        --database-ca database/server.crt --database-password-file sql/password) >>forward.log 2>&1 &
+}
 
 # ── Faults
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# A hub, four sites and two tenants live through years of routine work and faults. After each step, the answers of status, dry runs,
-# exit codes and usage must agree with the test's own books. tests/years has the parts.
+# A hub, a relay, four sites and two tenants live through years of routine work and faults. After each step, the answers of status, dry runs,
+# exit codes, usage and a table in PostgreSQL must agree with the test's own books. tests/years has the parts.
 #
 # tier: complete
-# needs: python ip own_namespaces
+# needs: python ip openssl postgres own_namespaces
 # options: --short
 # priority: 140
 set -euo pipefail
@@ -21,15 +21,16 @@ usage: run/tests/years_test.sh [--short] [--seeds FIRST..LAST] [--jobs N] [--yea
   --jobs      seeds that run side by side; five for each core by default
   --years     length of each story; 1 by default
   --actions   these functions of tests/years/actions in place of a drawn story, such as jump or cut:west. The seed draws the rest
-  --checks    only some of: effects, messages, previews, problems, usage
+  --checks    only some of: effects, messages, previews, problems, table, usage
   --story     prints each step
 
-A failure prints its seed, and its commands as a script. The test needs a C compiler, 'ip', and root or namespaces of users.
+A failure prints its seed, and its commands as a script. The test needs a C compiler, 'ip', PostgreSQL, and user namespaces.
 MESH_BIN names another binary than target/release/glocal. It must not be static. KEEP=1 keeps the logs and scripts.
 END
 }
 
 SHORT_STORY=ask_nobody,change_file,cut:west,jump,order:west,repair,fill_quota:north,repair,remove_store:south
+SHORT_STORY+=,remove_rule_in_cut:west,send_bad_rows,repair,repair,break_database:sequence,repair
 SHORT_STORY+=,flood,allow_long_cuts,jump,renew_devices,revoke_device
 SEEDS=$TEST_SEED..$TEST_SEED
 # A seed mostly waits.

@@ -7,6 +7,7 @@
 | `devices` | publish and take orders, and write into the books what they have seen |
 | `greedy` | a device that tries everything that the rules let it send |
 | `books` | the facts. They never ask a broker |
+| `table` | the part of the books about the forward and its table in PostgreSQL |
 | `checks` | compare the answers of the fabric with the books. They change nothing |
 | `world` | holds these parts together, and waits until the fabric has settled |
 | `machines`, `clock` | run commands, move the time, and write both into the script that a failure prints |

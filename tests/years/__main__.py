@@ -10,6 +10,7 @@ import traceback
 from support.verdicts import Violation
 
 from years.actions import ACTIONS
+from years.actions.forward import set_up_forward
 from years.actions.sites import found_fabric
 from years.checks import CHECKS
 from years.machines import HOSTS, directory_of
@@ -53,6 +54,8 @@ async def live(world, wanted):
     """Returns a summary of the run."""
     world.script.comment("The tutorial")
     await found_fabric(world)
+    if "table" in wanted.checks and not world.is_release_0_8:
+        await set_up_forward(world)
     await settle_and_check(world, wanted.checks)
     story = Story(world)
     began, number = time.monotonic(), 0
@@ -65,7 +68,7 @@ async def live(world, wanted):
         world.devices.start_readings()
         await ACTIONS[name].run(world, target)
         await settle_and_check(world, wanted.checks)
-    return f"{story.day()} days, {number} steps, {world.books.mail.arrived} readings"
+    return f"{story.day()} days, {number} steps, {world.books.mail.arrived} readings; {world.books.table.summary()}"
 
 
 def keep_files(world, wanted, title):
@@ -73,6 +76,8 @@ def keep_files(world, wanted, title):
     for host in HOSTS:
         logs = [pathlib.Path(host, "earlier.log"), pathlib.Path(directory_of(host), "broker.log")]
         (wanted.keep / f"{host}.log").write_bytes(b"".join(log.read_bytes() for log in logs if log.exists()))
+    for log in pathlib.Path().glob("*.log"):
+        (wanted.keep / log.name).write_bytes(log.read_bytes())
     script = wanted.keep / "script.sh"
     script.write_text(world.script.text(title))
     return script

@@ -5,7 +5,8 @@ import dataclasses
 import math
 
 from years.clock import DAY, HOUR, MINUTE, day_of
-from years.machines import HOSTS, HUB
+from years.machines import HOSTS, HUB, RELAY, path_of
+from years.table import SQL, TENANT, Table, label_of
 
 TENANTS_AT = {"east": ("acme",), "west": ("acme",), "north": ("acme", "beta"), "south": ("beta",)}
 TENANTS = ("acme", "beta")
@@ -15,7 +16,7 @@ AFTERMATH = 15 * MINUTE
 
 @dataclasses.dataclass
 class Fault:
-    """`kind` is cut, off, disk, quota or clock."""
+    """`kind` is cut, off, disk, quota or clock at a broker, and database, rows or rule at the forward."""
 
     kind: str
     host: str
@@ -24,6 +25,7 @@ class Fault:
     until: float
     tenant: str | None = None
     error_seconds: int = 0
+    variant: str = ""
 
     def __str__(self):
         return f"{self.kind} at {self.host}"
@@ -89,7 +91,8 @@ class Backup:
 class Mail:
     """Readings on their way to the home, and orders on their way to the devices."""
 
-    def __init__(self):
+    def __init__(self, table):
+        self.table = table
         # Acknowledged readings that were not seen at the home yet.
         self.owed = set()
         # Readings that were at the home before their acknowledgement was at the device.
@@ -102,6 +105,8 @@ class Mail:
         self.orders_received = set()
 
     def acknowledge(self, reading):
+        if reading.tenant == TENANT:
+            self.table.expected.add(label_of(reading.payload))
         if reading not in self.early:
             self.owed.add(reading)
 
@@ -114,7 +119,9 @@ class Mail:
 
     def give_up(self, site):
         """The disk of a site is lost, with the readings that the home has not collected."""
-        self.owed = {reading for reading in self.owed if reading.site != site or reading in self.drained_by}
+        lost = {reading for reading in self.owed if reading.site == site and reading not in self.drained_by}
+        self.owed -= lost
+        self.table.on_lost_disk.update(label_of(reading.payload) for reading in lost)
 
 
 class Counts:
@@ -160,7 +167,9 @@ class Books:
         # Effects that a check has seen. They are checked again after each upheaval, such as a restart or a repair.
         self.seen_effects = set()
         self.backups = {}
-        self.mail = Mail()
+        self.last_backup = {}
+        self.table = Table()
+        self.mail = Mail(self.table)
         self.counts = Counts()
         # The longest cut that the fabric promises to outlast.
         self.away_days = 14
@@ -169,11 +178,14 @@ class Books:
         self.hub_restored = -math.inf
 
     def hosts(self):
-        return [host for host in HOSTS if host == HUB or host in self.open_sites]
+        return [host for host in HOSTS if host in (HUB, RELAY) or host in self.open_sites]
+
+    def sites(self):
+        return [host for host in HOSTS if host in self.open_sites]
 
     def groups(self):
         """Returns the pairs of a tenant and an open site."""
-        return [(tenant, site) for site in self.hosts()[1:] for tenant in TENANTS_AT[site]]
+        return [(tenant, site) for site in self.sites() for tenant in TENANTS_AT[site]]
 
     def tenants_with_store_at(self, site):
         return [tenant for tenant in TENANTS_AT[site] if (tenant, site) not in self.storeless]
@@ -191,11 +203,11 @@ class Books:
         return host in self.hosts() and not self.has("off", host)
 
     def is_in_reach(self, host):
-        return self.runs(host) and not any(fault.stops_link() for fault in self.faults_at(host, HUB))
+        return self.runs(host) and not any(fault.stops_link() for fault in self.faults_at(*path_of(host)))
 
     def sound_sites(self):
         """Returns the sites at which all must work."""
-        return [site for site in self.hosts()[1:] if not self.faults_at(site, HUB)]
+        return [site for site in self.sites() if not self.faults_at(*path_of(site))]
 
     def can_collect(self, tenant, site):
         is_full = any(fault.kind == "disk" or fault.tenant == tenant for fault in self.faults_at(HUB))
@@ -220,6 +232,8 @@ class Books:
         conditions = {
             "ending key": any(key.is_ending(now) for key in keys),
             "ended key": any(now > key.ends for key in keys),
+            "old backup": now > self.last_backup.get(host, math.inf) + 2 * DAY - HOUR,
+            "overflow": host == SQL and now < self.table.last_loss + DAY + HOUR,
             "removed store": any(site == host for _, site in self.storeless),
             "ending authority": host == HUB and now > self.notice_of(min(self.authorities_end, self.root_ends)),
         }

@@ -14,7 +14,7 @@ from support.device import Device
 from support.packets import Message
 from support.verdicts import Violation
 
-from years.books import Reading
+from years.books import Key, Reading
 from years.clock import DAY
 from years.machines import address_of
 
@@ -128,6 +128,15 @@ class Devices:
             if key not in self.presses:
                 self.presses[key] = Press(self.books, key, self.numbers)
             self.presses[key].start_reading()
+
+    async def send_special(self, key: Key, topic: str, suffix: str = "") -> Reading | None:
+        """Publishes on a further connection of a device. Returns the reading if it is acknowledged, for the caller to book."""
+        payload = f"{key.site}/{key.name}/{next(self.numbers)}{suffix}"
+        connection = await dial(key, key.site, "special")
+        is_acknowledged = await connection.publish(Message(topic, payload.encode(), 1)) < FIRST_REFUSAL
+        await connection.leave()
+        self.books.count_publish(key.site, key.tenant, payload, is_acknowledged)
+        return Reading(key.tenant, key.site, payload) if is_acknowledged else None
 
     def attempts(self):
         return [press.attempt for press in self.presses.values() if press.is_busy()]

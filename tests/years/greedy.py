@@ -46,7 +46,7 @@ class Greedy:
 
     def payload(self, padding=0):
         """Returns a reading. The books allow that it is counted, or refused."""
-        payload = f"{self.key.site}/{self.key.name}/{next(NUMBERS)}{'x' * padding}"
+        payload = f"{self.key.site}/{self.key.name}/g{next(NUMBERS)}{'x' * padding}"
         self.world.books.count_publish(self.key.site, self.key.tenant, payload, is_sure=False)
         return payload
 

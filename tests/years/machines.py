@@ -11,7 +11,9 @@ from support.verdicts import require
 
 LIBRARY = REPO / "run/lib/years.sh"
 HUB = "hq"
-HOSTS = (HUB, "east", "west", "north", "south")
+RELAY = "relay"
+BEHIND_RELAY = "west"
+HOSTS = (HUB, "east", "west", "north", "south", RELAY)
 
 HEAD = """\
 #!/usr/bin/env bash
@@ -35,6 +37,11 @@ def address_of(host):
 
 def broker_of(host):
     return "hq/broker" if host == HUB else f"{host}/b1"
+
+
+def path_of(host: str) -> list[str]:
+    """Returns the hosts that a message passes on its way to the hub."""
+    return [host, RELAY, HUB] if host == BEHIND_RELAY else [host, HUB]
 
 
 def directory_of(host):

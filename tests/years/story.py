@@ -7,10 +7,12 @@ from years.actions import (  # noqa: F401 (they register their actions)
     clients,
     faults,
     files,
+    forward,
     greed,
     lifetimes,
     orders,
     recovery,
+    rules,
     sites,
 )
 from years.machines import HUB

@@ -16,7 +16,7 @@ from support.verdicts import Violation, require
 from years.books import Books, Reading
 from years.clock import DAY, MINUTE, NAP_SECONDS, STRIDE, Clock, date_of, rest
 from years.devices import Devices
-from years.machines import HUB, Script, address_of, directory_of, execute
+from years.machines import HUB, RELAY, Script, address_of, directory_of, execute
 
 OPS_PORT = 32080
 CONTEXT_OF = {"acme": "admin", "beta": "beta"}
@@ -49,6 +49,11 @@ class World:
 
     async def do(self, line):
         return (await self.attempt(line)).succeeded()
+
+    async def do_in_real_time(self, line: str) -> None:
+        """Runs a command of the database, which skips of the fabric's time would not speed up."""
+        self.script.add(line)
+        (await execute(line)).succeeded()
 
     async def ask(self, line):
         """Runs a line that changes nothing."""
@@ -167,7 +172,9 @@ class World:
         ):
             found = re.findall(r"^glocal_(edge_up|bundle_version|\w+_expires_seconds)\S* (\d+)$", text, re.MULTILINE)
             metrics = {name: int(value) for name, value in found}
-            require(host == HUB or metrics["edge_up"], f"the edge of {host} is down")
+            # The relay's other edge is that of the site behind it.
+            is_linked = re.search(r"(?m)^glocal_edge_up\S*hq\S* 1$", text) if host == RELAY else metrics.get("edge_up")
+            require(host == HUB or is_linked, f"the edge of {host} is down")
             if books.has("disk", host) or books.has("disk", HUB):
                 continue
             versions.add(metrics["bundle_version"])
@@ -184,6 +191,12 @@ class World:
                 self.books.counts.counts_in[host] = today
         is_known = self.books.counts.counts_in.get(host) == today
         require(is_known or self.books.has("disk", host), f"{host} has no record of usage for today")
+
+    async def hub_problems(self) -> dict[str, str]:
+        """Returns the highest level of each reason in the hub's status."""
+        problems = (await self.ask("on hq status --json")).json()["problems"]
+        problems.sort(key=lambda problem: problem["level"] == "critical")
+        return {problem["reason"]: problem["level"] for problem in problems}
 
     async def collect(self, tenant):
         """Reads the readings that have reached the home since the last call."""

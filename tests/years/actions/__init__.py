@@ -7,6 +7,9 @@ targets from the books. So a new action needs only its own function, in a module
 import dataclasses
 from collections.abc import Callable
 
+from years.books import Fault
+from years.clock import DAY
+
 ACTIONS = {}
 
 
@@ -28,3 +31,9 @@ def action(weight, targets):
 def some_flag(world, *flags):
     """Returns one of the flags with a space before it, or nothing."""
     return world.chance.choice(["", *(f" {flag}" for flag in flags)])
+
+
+def begin(world, kind, host, days_max, steps_max=4, **details):
+    """Books a fault, and the time of its repair."""
+    steps = world.chance.randint(1, steps_max)
+    world.books.faults.append(Fault(kind, host, steps, (world.clock.today() + days_max - 1) * DAY, **details))

@@ -1,10 +1,10 @@
 """Faults, and their repair. A host has one fault at a time, and the fabric two."""
 
-from years.actions import action
+from years.actions import action, begin, forward, rules
 from years.actions.files import set_in_plan
-from years.books import TENANTS, TENANTS_AT, Fault
+from years.books import TENANTS, TENANTS_AT
 from years.clock import DAY, MINUTE
-from years.machines import HUB
+from years.machines import HUB, RELAY
 from years.world import CONTEXT_OF
 
 FAULTS_MAX = 2
@@ -17,6 +17,10 @@ def sites(books):
     return books.sound_sites() if len(books.faults) < FAULTS_MAX else []
 
 
+def sites_and_relay(books):
+    return sites(books) + ([] if books.faults else [RELAY])
+
+
 def hosts(books):
     return sites(books) + ([] if books.faults else [HUB])
 
@@ -26,18 +30,24 @@ def stores(books):
     return [group for group in groups if group not in books.storeless]
 
 
-def begin(world, kind, host, days_max, steps_max=4, **details):
-    steps = world.chance.randint(1, steps_max)
-    world.books.faults.append(Fault(kind, host, steps, (world.clock.today() + days_max - 1) * DAY, **details))
-
-
-@action(4, sites)
+@action(4, sites_and_relay)
 async def cut(world, site):
     await world.do(f"cut_off {site}")
     begin(world, "cut", site, ABSENCE_DAYS_MAX)
 
 
-@action(2.5, lambda books: sites(books) + ([HUB] if sites(books) else []))
+@action(1, lambda books: [] if books.faults or books.storeless or books.neglected else sites_and_relay(books))
+async def cut_briefly(world, host):
+    """An outage within the grace period is no alarm."""
+    await world.do(f"cut_off {host}")
+    for _ in range(3):
+        await world.pass_time(10)
+        (await world.ask("on hq status --check")).succeeded()
+    await world.do(f"reconnect {host}")
+    world.books.end("cut", host)
+
+
+@action(2.5, lambda books: sites_and_relay(books) + ([HUB] if sites(books) else []))
 async def kill(world, host):
     world.devices.start_readings()
     await world.do(f"kill_broker {host}")
@@ -125,6 +135,12 @@ async def repair(world, fault):
         deletion = "stream delete" if host == HUB else "kv delete --bucket"
         await world.do(f"on hq {deletion} archive --yes {at_store(fault.tenant, host)}")
         await set_quota(world, fault.tenant, host, "1 GiB")
+    elif fault.kind == "database":
+        await world.do_in_real_time(forward.OUTAGES[fault.variant].repair)
+    elif fault.kind == "rows":
+        await forward.accept_bad_rows(world, fault.variant)
+    elif fault.kind == "rule":
+        await rules.release(world)
     else:
         await set_clock(world, host, 0)
     world.books.faults.remove(fault)

@@ -9,7 +9,7 @@ from support.verdicts import require, same
 
 from years.actions import action, clients, faults, files
 from years.books import Key
-from years.checks import messages
+from years.checks import messages, table
 from years.clock import DAY
 from years.devices import dial
 from years.greedy import Greedy
@@ -71,6 +71,11 @@ async def neighbours_store(world, greedy, times, when):
             require(not key.trouble, f"{when}, {key} cannot publish: {key.trouble}")
 
 
+async def all_have_arrived(world):
+    await world.eventually(lambda: messages.check(world))
+    await world.eventually(lambda: table.check(world))
+
+
 async def flood_with_link(world, greedy):
     """Sends more than the home's quota. Each round must reach the home, and only a warning may tell of it."""
     sent = 0
@@ -79,7 +84,7 @@ async def flood_with_link(world, greedy):
         require(count, "the site refuses the device although the home has all its readings")
         sent += count
         await neighbours_store(world, greedy, 1, "in a flood")
-        await world.eventually(lambda: messages.check(world))
+        await all_have_arrived(world)
     await world.pass_time(10)
     (await world.ask("on hq status --check")).succeeded()
 
@@ -108,7 +113,7 @@ async def flood_in_cut(world, greedy):
     await neighbours_store(world, greedy, 3, "after a restart in a cut")
     await world.do(f"reconnect {site}")
     books.end("cut", site)
-    await world.eventually(lambda: messages.check(world))
+    await all_have_arrived(world)
 
 
 async def set_quotas(world, tenant, site, home_size, site_size):
@@ -141,7 +146,7 @@ async def flood(world, group):
     await set_quotas(world, tenant, site, "1 GiB", "1 GiB")
     await files.apply_file(world, tenant, pathlib.Path("example.toml").read_text())
     # Other actions expect a home that is nearly empty.
-    await world.eventually(lambda: messages.check(world))
+    await all_have_arrived(world)
     for stream, store in itertools.product(("readings", "MQTT_retained"), ("home", site)):
         await world.do(f"on hq stream purge {stream} --site {store} --yes --context {CONTEXT_OF[tenant]}")
     for host in (HUB, site):

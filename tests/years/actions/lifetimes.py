@@ -41,6 +41,8 @@ async def wait_for_warnings(world, _):
 async def allow_long_cuts(world, _):
     days = world.chance.choice([120, 180, 240])
     await world.do(f"on hq fabric away {days} --wait && on hq renew --force")
+    if world.books.table.exists:
+        await world.do("on sql renew --force")
     world.books.away_days = days
     world.books.backups.clear()
 
@@ -57,6 +59,8 @@ async def rekey(world, _):
     books = world.books
     await world.do(f"on hq fabric rekey --root {ROOT_KEY} --new-root-key safe/next.key --yes --wait")
     await world.do("on hq renew")
+    if books.table.exists:
+        await world.do("on sql renew")
     for key in [key for key in books.keys if key.is_asleep]:
         await orders.wake(world, key)
     await clients.renew_devices(world, books.groups())

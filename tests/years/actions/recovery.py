@@ -2,10 +2,11 @@
 
 import math
 
-from years.actions import action, some_flag
+from years.actions import action, forward, rules, some_flag
 from years.books import Backup
 from years.clock import DAY, day_of
-from years.machines import HUB
+from years.machines import HUB, RELAY
+from years.table import SQL
 
 # A certificate is renewed until 90 days after its end, and it has at least 27 days left at a backup.
 BACKUP_DAYS_MAX = 100
@@ -26,7 +27,7 @@ def restorable_hosts(books):
     return [host for host in hosts_of_a_whole_fabric(books) if made.get(host, -math.inf) > oldest]
 
 
-@action(1, sound_hosts)
+@action(1, lambda books: sound_hosts(books) + ([] if books.faults else [RELAY]))
 async def restart(world, host):
     await world.do(f"on {host} stop && on {host} start")
     world.books.end("off", host)
@@ -37,6 +38,7 @@ async def back_up(world, host):
     backup = Backup(world.clock.now(), dict(world.books.mail.next_sequence))
     await world.do(f"on {host} backup backups/{host} --key-file backup.key --keep 2")
     world.books.backups[host] = backup
+    world.books.last_backup[host] = backup.made
 
 
 async def lose(world, host):
@@ -69,9 +71,15 @@ async def restore(world, host):
     books.applied.clear()
     await world.pass_time(10)
     await world.do("on hq fabric recover && on hq fabric apply --yes")
+    # The backup may have messages that were set aside, and the sites send again what the rules may forbid by now.
+    if ("rule", SQL) in books.ended:
+        await world.settle()
+        await rules.release(world)
+    if ("rows", SQL) in books.ended:
+        await world.do(forward.REDRIVE)
 
 
-@action(1, lambda books: hosts_of_a_whole_fabric(books)[1:])
+@action(1, lambda books: books.sites() if hosts_of_a_whole_fabric(books) else [])
 async def replace_computer(world, site):
     await lose(world, site)
     world.books.backups.pop(site, None)

@@ -6,7 +6,8 @@ from years.actions import action, clients, some_flag
 from years.actions.files import set_in_plan
 from years.books import TENANTS_AT
 from years.devices import validity_of
-from years.machines import HUB, address_of, directory_of
+from years.machines import BEHIND_RELAY, HUB, RELAY, address_of, directory_of
+from years.table import SQL
 from years.world import CONTEXT_OF
 
 FIRST_DATE = "2030-01-15"
@@ -22,7 +23,6 @@ async def found_fabric(world):
     books.counts.unchecked = world.clock.today()
     await world.do(f"on hq init --host {address_of(HUB)} --tenant acme --tenant beta {PORTS} --detach")
     await world.do(f"mkdir safe && mv {directory_of(HUB)}/fabric/root/root.key safe")
-    note_authorities(world)
     await world.do(set_in_plan("acme", "administrators", ["hq/admin", "hq/bob"]))
     await world.do(set_in_plan("beta", "administrators", ["hq/admin"]))
     await world.do("on hq fabric apply --yes")
@@ -31,6 +31,9 @@ async def found_fabric(world):
     for tenant, context in CONTEXT_OF.items():
         await world.do(f"on hq tenant apply example.toml --context {context}")
         books.applied[tenant] = "example.toml"
+    flags = f"--host {address_of(RELAY)} --tenants {','.join(TENANTS_AT[BEHIND_RELAY])} {ROOT_KEY}"
+    await world.do(f"on hq token create --broker {RELAY}/b1 {flags} | on {RELAY} join - --detach")
+    note_authorities(world)
     for site in TENANTS_AT:
         await open_site(world, site)
 
@@ -49,10 +52,12 @@ def outdate_backups(world, site):
     world.books.seen_effects.clear()
 
 
-@action(6, lambda books: [] if books.faults_at(HUB) else [site for site in TENANTS_AT if site not in books.open_sites])
+@action(6, lambda books: [] if books.faults_at(HUB, RELAY) else [site for site in TENANTS_AT if site not in books.open_sites])
 async def open_site(world, site):
     has_run = pathlib.Path(site, "earlier.log").exists()
     flags = f"--host {address_of(site)} --tenants {','.join(TENANTS_AT[site])} --site {PORTS} {ROOT_KEY}"
+    if site == BEHIND_RELAY:
+        flags += f" --via {RELAY}/b1"
     await world.do(f"on hq token create --broker {site}/b1 {flags} | on {site} join - --detach")
     if has_run:
         await world.do(f"on {site} stream confirm")
@@ -65,7 +70,10 @@ async def open_site(world, site):
 
 def removable_sites(books):
     """A removal in a cut must fail, and change nothing."""
-    if books.faults_at(HUB) or len(books.open_sites) < len(TENANTS_AT) or books.storeless:
+    # The quarantine of a removed site cannot be released.
+    if books.has("rule", SQL):
+        return []
+    if books.faults_at(HUB, RELAY) or len(books.open_sites) < len(TENANTS_AT) or books.storeless:
         return []
     return [site for site in TENANTS_AT if all(fault.kind == "cut" for fault in books.faults_at(site))]
 

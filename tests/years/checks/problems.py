@@ -6,7 +6,8 @@ import json
 
 from support.verdicts import require, same
 
-from years.machines import HUB, broker_of
+from years.machines import BEHIND_RELAY, HUB, RELAY, broker_of, path_of
+from years.table import SQL
 
 LINK = {
     "broker-silent",
@@ -20,12 +21,13 @@ LINK = {
 }
 LIFETIMES = {"own-certificate", "bundle-ends"}
 ROOM = {"copy-stopped", "dropped", "refused", "quota-low", "disk-low", "site-gap"}
+WRITES = {"disk-full", "commits-failed", "file-refused", "enrolment", "bundle-refused", "forward-stalled"}
 # The reasons for which each cause in the books can give a problem.
 REASONS_OF = {
     "cut": LINK | LIFETIMES | {"refused"},
     "off": LINK | LIFETIMES | {"refused"},
-    "clock": LINK | LIFETIMES | {"refused", "bundle-refused", "file-refused", "certificates-early"},
-    "disk": ROOM | LIFETIMES | {"disk-full", "commits-failed", "file-refused", "enrolment", "bundle-refused"},
+    "clock": LINK | LIFETIMES | {"refused", "bundle-refused", "file-refused", "certificates-early", "clock-skew"},
+    "disk": ROOM | LIFETIMES | WRITES,
     "quota": ROOM | {"quota-full"},
     "greed": ROOM | {"client-limit", "queue-drops", "session-room", "device-failing"},
     # Only logs roll at the quota, so retained values are refused.
@@ -38,7 +40,14 @@ REASONS_OF = {
     "ending key": {"certificates-end"},
     "ended key": {"certificates-ended"},
     "ending authority": {"enrolment"},
+    "old backup": {"backup-old"},
+    "database": {"forward-stalled"},
+    "overflow": {"forward-missed"},
+    "rows": {"forward-dead-letters"},
+    "rule": {"quarantined"},
 }
+# These must not fail 'status --check'.
+HARMLESS = {"backup-old", "forward-dead-letters", "quarantined"}
 
 
 async def check(world):
@@ -72,7 +81,8 @@ def troubles_by_site(books):
 
 def is_certain_obstacle(books, reading):
     """A wrong clock or a full disk at a site need not stop the readings that it has acknowledged."""
-    return books.has("cut", reading.site) or books.has("off", reading.site) or books.has("quota", HUB)
+    is_apart = any(fault.kind in ("cut", "off") for fault in books.faults_at(*path_of(reading.site)))
+    return is_apart or books.has("quota", HUB)
 
 
 def is_named(books, status, site):
@@ -91,10 +101,11 @@ def brief(status):
 
 
 def has_cause(books, problem):
-    """The hub sees the faults of all sites, and each site those of the hub. Only a warning may outlast its cause."""
+    """The hub sees the faults of all sites, and each site those on its path. Only a warning may outlast its cause."""
+    require(problem["level"] == "warning" or problem["reason"] not in HARMLESS, f"a false alarm: {problem}")
     for broker in problem["brokers"] or [broker_of(HUB)]:
         host = broker.partition("/")[0]
-        near = books.hosts() if host == HUB else [host, HUB]
+        near = {HUB: [*books.hosts(), SQL], RELAY: path_of(BEHIND_RELAY)}.get(host, path_of(host))
         causes = set().union(*map(books.causes_at, near))
         if problem["level"] == "warning":
             causes = causes.union(*map(books.recent_causes_at, near))
