@@ -14,7 +14,7 @@
 //!
 //! The blocks of one document run in one shell, in order, in an empty directory, with `glocal` first in the path. Its brokers get
 //! [other ports](ports) than the document names. All its processes end with the shell. `python3` has the package `nats-py`.
-//! The page that needs PostgreSQL has [a test of its own](sql), and so do [those that need the repository](checkout).
+//! The page that needs PostgreSQL has [a test of its own](sql), and so does [the one that needs the repository](checkout).
 //!
 //! | variable | effect |
 //! | --- | --- |
@@ -57,7 +57,7 @@ fn documents_show_the_real_output() {
     };
     let only = std::env::var("DOCUMENT").unwrap_or_default();
     let mut pages = Vec::new();
-    let has_own_test = |name: &str| [sql::PAGE, checkout::TIERS, checkout::JAVA].contains(&name);
+    let has_own_test = |name: &str| [sql::PAGE, checkout::TIERS].contains(&name);
     for document in documents(&top).into_iter().filter(|name| name.contains(&only) && !has_own_test(name)) {
         let text = std::fs::read_to_string(top.join(&document)).unwrap_or_else(|error| panic!("{document}: {error}"));
         let steps = page::steps(&text).unwrap_or_else(|error| panic!("{document}: {error}"));

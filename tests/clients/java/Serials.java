@@ -1,32 +1,50 @@
 // Connects to a NATS port once for each line of input, always with the same SSLContext, and prints the serial number of
 // the certificate that it has presented.
 //
-// usage: java Serials PORT example FOLDER    the context of docs/examples/GlocalTls.java
-//        java Serials PORT default           the key stores that the properties javax.net.ssl.* name
-//        java Serials PORT tls12             the protocol that the keystore options of the NATS client select
+// usage: java Serials FOLDER ENROLL_PORT NATS_PORT MODE
+//   example   the context of docs/examples/GlocalTls.java
+//   default   the key stores that the properties javax.net.ssl.* name
+//   tls12     the protocol that the keystore options of the NATS client select
+//   main      only runs the example's own connection test
 
 import java.nio.file.Path;
 import java.security.cert.X509Certificate;
 import java.util.Scanner;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLSession;
+import javax.net.ssl.SSLSocket;
 
 public class Serials {
     public static void main(String[] arguments) throws Exception {
-        SSLContext context = context(arguments);
+        Path folder = Path.of(arguments[0]);
+        String natsPort = arguments[2];
+        String mode = arguments[3];
+        warmUp(folder, Integer.parseInt(arguments[1]));
+        if (mode.equals("main")) {
+            GlocalTls.main(new String[] {folder.toString(), "127.0.0.1", natsPort});
+            return;
+        }
+        SSLContext context = context(mode, folder);
         Scanner input = new Scanner(System.in);
         while (input.hasNextLine()) {
             input.nextLine();
-            SSLSession session = GlocalTls.ping(context, "127.0.0.1", Integer.parseInt(arguments[0]));
+            SSLSession session = GlocalTls.ping(context, "127.0.0.1", Integer.parseInt(natsPort));
             X509Certificate leaf = (X509Certificate) session.getLocalCertificates()[0];
             System.out.printf("%X%n", leaf.getSerialNumber());
         }
     }
 
-    private static SSLContext context(String[] arguments) throws Exception {
-        switch (arguments[1]) {
+    /** Loads the classes of TLS. On a busy machine, that takes longer than the NATS port allows for a handshake. */
+    private static void warmUp(Path folder, int port) throws Exception {
+        try (SSLSocket socket = (SSLSocket) GlocalTls.context(folder).getSocketFactory().createSocket("127.0.0.1", port)) {
+            socket.startHandshake();
+        }
+    }
+
+    private static SSLContext context(String mode, Path folder) throws Exception {
+        switch (mode) {
             case "example":
-                return GlocalTls.context(Path.of(arguments[2]));
+                return GlocalTls.context(folder);
             case "default":
                 return SSLContext.getDefault();
             case "tls12":
@@ -34,7 +52,7 @@ public class Serials {
                 context.init(null, null, null);
                 return context;
             default:
-                throw new IllegalArgumentException(arguments[1]);
+                throw new IllegalArgumentException(mode);
         }
     }
 }

@@ -1,30 +1,19 @@
-//! Runs the commands of the pages whose reader works in a checkout of the repository.
+//! Runs the commands of the guide to tiers, whose reader works in a checkout of the repository.
 
 use super::{built_binary, page, shell};
 use crate::tidy::{root, text};
 
 pub(super) const TIERS: &str = "docs/TIERS.md";
-pub(super) const JAVA: &str = "docs/JAVA.md";
 
 #[test]
 fn the_guide_to_tiers_shows_the_real_output() {
     needs!("jq");
-    run(TIERS);
-}
-
-#[test]
-fn the_guide_to_java_shows_the_real_output() {
-    needs!("java");
-    run(JAVA);
-}
-
-/// The reader's directory gets links to the repository's folders, so that the page's own files stay outside it.
-fn run(name: &str) {
-    let links = format!("ln -s '{}'/{{docs,mesh-configs,run}} .", root().display());
+    // The reader's directory gets links to the repository's folders, so that the page's own files stay outside it.
+    let links = format!("ln -s '{}'/{{mesh-configs,run}} .", root().display());
     let preparation = format!("```console\n$ {links}\n$ export MESH_BIN=$(type -P glocal) CHECK_BOUNDS=0\n```\n");
     let mut steps = page::steps(&preparation).unwrap();
-    let of_page = page::steps(&text(name).unwrap()).unwrap();
-    assert!(!of_page.is_empty(), "{name} has no commands");
+    let of_page = page::steps(&text(TIERS).unwrap()).unwrap();
+    assert!(!of_page.is_empty(), "{TIERS} has no commands");
     steps.extend(of_page);
-    shell::run(&steps, &built_binary()).unwrap_or_else(|failure| panic!("{name}:{failure}"));
+    shell::run(&steps, &built_binary()).unwrap_or_else(|failure| panic!("{TIERS}:{failure}"));
 }
