@@ -33,6 +33,8 @@ impl StreamError {
     #[must_use]
     pub fn status_line(&self) -> Option<StatusLine> {
         match self {
+            // The text can go on with the sequence of the message.
+            Self::Status { code: 403, .. } => Some(StatusLine::PermissionDenied),
             Self::Status { code, text } => StatusLine::of(*code, text),
             _ => None,
         }

@@ -305,8 +305,13 @@ impl Consumers<'_> {
         // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
         let reply = if acknowledges { self.sites().own_form(reply) } else { reply };
         let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
-        let Some(message) = self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open))? else {
-            return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes));
+        let message = match self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open)) {
+            Ok(Some(message)) => message,
+            Ok(None) => return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes)),
+            Err(error) if error.is(ErrorKind::NotPermitted) => {
+                return self.end_pull(id, true, |pull| pull.blocked_at(seq));
+            }
+            Err(error) => return Err(error.into()),
         };
         let target = Target::Requester { to, shown: Some(message.subject) };
         self.send(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
@@ -334,7 +339,7 @@ impl Consumers<'_> {
         let position = consumer.position_mut(cache);
         position.delivery = delivery;
         position.delivered = position.delivered.max(seq);
-        self.after_push(id, bytes)?;
+        self.after_push(id, seq, bytes)?;
         if is_deleted {
             self.remove(id.stream, seq)?;
         }
@@ -372,7 +377,7 @@ impl Consumers<'_> {
     ) -> Result<(), StepError> {
         let Some(pull) = self.catalog_mut().consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
         if self.push_config(id).is_some() {
-            self.note_unbound(id, &pull, is_forbidden);
+            self.note_unbound(id, &pull, is_forbidden.then(|| status(&pull)));
         } else {
             self.send(status(&pull));
         }

@@ -210,10 +210,10 @@ impl Consumers<'_> {
         // As with pulls, each consumer may have one.
         if (is_crowded && bound > 0) || (key.group.is_empty() && bound >= PLAIN_LISTENERS_MAX) {
             self.count_refused_request();
-            return self.note_refused(key, false);
+            return self.note_refused(key, None);
         }
         if self.check_rights(id, &*pull.rights).is_err() {
-            return self.note_refused(key, true);
+            return self.note_refused(key, Some(Answer::status(key.address(), StatusLine::PermissionDenied.line())));
         }
 
         let Ok(consumer) = self.catalog_mut().consumer_mut(id) else { return };
@@ -237,20 +237,20 @@ impl Consumers<'_> {
     }
 
     /// Notes that a consumer has refused a listener. The client is told once if it lacks a permission.
-    fn note_refused(&mut self, key: &ListenerKey, is_forbidden: bool) {
+    fn note_refused(&mut self, key: &ListenerKey, denial: Option<Answer>) {
         let Some(listener) = self.listeners_mut().all.get_mut(key) else { return };
         listener.is_bound = false;
-        if is_forbidden && !listener.is_told {
+        if let Some(denial) = denial.filter(|_| !listener.is_told) {
             listener.is_told = true;
-            self.send(Answer::status(key.address(), StatusLine::PermissionDenied.line()));
+            self.send(denial);
         }
     }
 
     /// Notes that the caller has removed the pull of a listener from a consumer, because its next message has failed.
-    pub(super) fn note_unbound(&mut self, id: ConsumerId, pull: &Pull, is_forbidden: bool) {
+    pub(super) fn note_unbound(&mut self, id: ConsumerId, pull: &Pull, denial: Option<Answer>) {
         let Ok(consumer) = self.catalog().consumer(id) else { return };
         let key = ListenerKey::new(&pull.to, &consumer.row.config.deliver_group);
-        self.note_refused(&key, is_forbidden);
+        self.note_refused(&key, denial);
     }
 
     /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull consumer.

@@ -370,6 +370,13 @@ impl Pull {
         Answer::status(self.to.clone(), &format!("{} {}", error.code, error.description))
     }
 
+    /// Returns the refusal of a pull whose client may not read the next message. It names the sequence, so that somebody can
+    /// delete the message or move the consumer, but not the subject. NATS clients show only the status line.
+    pub(super) fn blocked_at(&self, seq: u64) -> Answer {
+        let line = StatusLine::PermissionDenied.line();
+        Answer::status(self.to.clone(), &format!("{line}: this client may not read message {seq}"))
+    }
+
     /// Returns the status message that ends the pull. Some statuses name the part of the request that was not filled.
     pub(in crate::keeper) fn end(&self, status: StatusLine) -> Answer {
         let line = status.line();

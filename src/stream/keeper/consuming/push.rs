@@ -89,7 +89,7 @@ impl Consumer {
 impl Consumers<'_> {
     /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the output, and
     /// its listener the last one in the queue.
-    pub(super) fn after_push(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
+    pub(super) fn after_push(&mut self, id: ConsumerId, seq: u64, bytes: u64) -> Result<(), ApiError> {
         let now = self.now();
         let consumer = self.catalog_mut().consumer_mut(id)?;
         let config = &consumer.row.config;
@@ -101,18 +101,18 @@ impl Consumers<'_> {
             consumer.pulls.signals.unanswered_bytes += bytes;
         }
         if consumer.copies() && consumer.pulls.queue.len() > 1 {
-            self.copy_delivery(id, bytes)?;
+            self.copy_delivery(id, seq, bytes)?;
         }
         self.request_answer(id)
     }
 
     /// Gives the last answer to all listeners but the last one, which has it already.
-    fn copy_delivery(&mut self, id: ConsumerId, bytes: u64) -> Result<(), ApiError> {
+    fn copy_delivery(&mut self, id: ConsumerId, seq: u64, bytes: u64) -> Result<(), ApiError> {
         let Some(delivery) = self.output().answers.last().cloned() else { return Ok(()) };
         for _ in 1..self.catalog().consumer(id)?.pulls.queue.len() {
             let Some(pull) = self.catalog_mut().consumer_mut(id)?.pulls.queue.pop_front() else { break };
             let Some(copy) = self.release_to_listener(&delivery, &pull, bytes) else {
-                self.note_unbound(id, &pull, true);
+                self.note_unbound(id, &pull, Some(pull.blocked_at(seq)));
                 continue;
             };
             self.send(copy);
