@@ -75,6 +75,10 @@ impl<'s> Exporter<'s> {
             self.store.ask(name, &format!("STREAM.INFO.{name}"), json!({ "glocal_foreign_seq": true })).await?;
         let config = part(info, "config");
         let mut left_behind = Vec::from_iter(lost_origins(&config).map(str::to_owned));
+        if answer.pointer("/state/glocal_quarantine").is_some() {
+            left_behind
+                .push("the messages in its quarantine; 'glocal stream dead --quarantine' prints them".to_owned());
+        }
         let description = Description {
             config,
             created: part(info, "created").as_str().unwrap_or_default().to_owned(),

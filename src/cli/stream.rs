@@ -24,6 +24,7 @@ pub(super) mod operate;
 mod pipe;
 mod pull;
 mod put;
+pub(super) mod quarantine;
 mod report;
 pub(crate) mod schedules;
 pub(super) mod settings;

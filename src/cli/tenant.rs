@@ -33,6 +33,7 @@ mod confinement;
 mod declared;
 mod desk;
 mod purposes;
+mod quarantine;
 mod requests;
 mod room;
 mod safeguard;

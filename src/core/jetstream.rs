@@ -20,6 +20,8 @@ pub const API_LEVEL: u32 = 4;
 pub const AT_SITES_KEY: &str = "glocal.at_sites";
 /// Key of a stream's metadata whose value `false` refuses new schedules. No update can turn `allow_msg_schedules` off.
 pub const SCHEDULES_KEY: &str = "glocal.schedules";
+/// Key of a stream's metadata with the number of bytes up to which it sets aside the refused messages of each site.
+pub const QUARANTINE_KEY: &str = "glocal.quarantine";
 /// End of the first token of the subjects under which the schedules of a stream of the command line wait. It follows the stream's name.
 pub const SCHEDULES_SUFFIX: &str = "-scheduled";
 /// Key of a consumer's metadata that names the subject for messages that were given up.

@@ -41,6 +41,7 @@ use crate::Now;
 use crate::clock::{Clock, earliest};
 use crate::key::Key;
 use crate::limits::{ROW_CACHE_MS, STREAM_RETRY_MS};
+pub use crate::rows::SiteBroker;
 use crate::store::KeyRange;
 
 mod bounds;
@@ -77,6 +78,7 @@ pub use consuming::forward::ForwardReport;
 use consuming::listeners::Listeners;
 use copies::definitions::Definitions;
 pub use copies::definitions::{DefinitionState, Gap};
+pub use copies::quarantine::QuarantineReport;
 use copies::source::Sources;
 pub use copies::source::{CopyReport, CopyState, CopySums};
 pub use domain::Sites;

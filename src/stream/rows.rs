@@ -15,11 +15,14 @@ use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
-use crate::limits::RESERVE_PERIODS;
+use crate::limits::{CONFIG_FILTERS_MAX, RESERVE_PERIODS};
 use crate::protocol::{Erased, Life, Lives, Mode};
 
+mod quarantine;
 mod source;
 
+pub(crate) use quarantine::Quarantine;
+pub use quarantine::SiteBroker;
 pub(crate) use source::{OriginKey, SourceRow};
 
 /// Number of sequences in a row of the index.
@@ -121,6 +124,9 @@ pub(crate) struct StreamRow {
     pub(crate) defined: Option<Box<Defined>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) written: Option<Box<Written>>,
+    /// `None` for the streams of clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) quarantine: Option<Box<Quarantine>>,
 }
 
 /// Counts of the writers of a site's log, as of some time. They are stored only now and then.
@@ -146,6 +152,17 @@ pub(crate) struct Defined {
     /// Subjects that the stream has had ever since all sites had confirmed it. It is `None` unless the subjects have changed since then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) steady_subjects: Option<Vec<String>>,
+    /// Subjects that the stream has lost, the latest first. The backlog of a site can still have their messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_subjects: Vec<String>,
+}
+
+impl Defined {
+    /// Remembers the subjects that an update removes.
+    pub(crate) fn note_subjects(&mut self, old: &[String], new: &[String]) {
+        let lost = old.iter().chain(&self.former_subjects).filter(|subject| !new.contains(subject));
+        self.former_subjects = lost.take(CONFIG_FILTERS_MAX).cloned().collect();
+    }
 }
 
 const fn is_zero(number: &u64) -> bool {
@@ -192,6 +209,7 @@ impl StreamRow {
             mapped_by: None,
             defined: None,
             written: None,
+            quarantine: None,
         }
     }
 
@@ -199,6 +217,11 @@ impl StreamRow {
     pub(crate) fn foreign_seq(&self) -> u64 {
         let Some(Migration { opened_at: Some(last), import, .. }) = self.migration.as_deref() else { return 0 };
         import.map_or(*last, |import| import.foreign_seq.min(*last))
+    }
+
+    /// Returns true if clients can name the stream.
+    pub(crate) const fn is_visible(&self) -> bool {
+        !self.is_deleted && self.quarantine.is_none()
     }
 
     /// Returns true while a migration fills the stream.

@@ -147,6 +147,7 @@ STREAM_SETTINGS = {
         {"glocal.ignored": "subjects"},
         {"glocal.at_sites": "true"},
         {"glocal.schedules": "false"},
+        {"glocal.quarantine": "4096"},
     ],
 }
 CONSUMER_SETTINGS = {
@@ -198,6 +199,11 @@ GET = {
     "start_time": [PAST],
     "no_hdr": [True],
     "glocal_from_byte": [3],
+}
+QUARANTINE = {
+    "site": ["home", "plant"],
+    "filter": FILTERS,
+    "cursor": [{"number": 1, "last_number": 99, "seq": 1, "last_seq": 99}],
 }
 BATCHED_GET = {
     **GET,
@@ -253,6 +259,9 @@ VERBS = {
     "API.STREAM.DELETE.{stream}": {},
     "API.STREAM.PURGE.{stream}": {"filter": FILTERS, "seq": SEQUENCES, "keep": [1]},
     "API.STREAM.REDRIVE.{stream}": {},
+    "API.STREAM.QUARANTINE.LIST.{stream}": QUARANTINE,
+    "API.STREAM.QUARANTINE.RELEASE.{stream}": QUARANTINE,
+    "API.STREAM.QUARANTINE.DISCARD.{stream}": QUARANTINE,
     "API.STREAM.SNAPSHOT.{stream}": {},
     "API.STREAM.RESTORE.{stream}": {},
     "API.STREAM.SCHEDULES.{stream}": {"seq": SEQUENCES, "filter": FILTERS},

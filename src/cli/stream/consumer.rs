@@ -20,7 +20,7 @@ use crate::usage;
 pub(super) struct Choice {
     /// Name of the stream.
     #[arg(value_parser = name)]
-    stream: String,
+    pub(super) stream: String,
     /// Name of the consumer; needed only if the stream has several.
     #[arg(short, long, value_name = "NAME", value_parser = name)]
     consumer: Option<String>,

@@ -92,6 +92,9 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     topic::warn_of(args.given.0.subjects.iter().flatten(), "--topic");
     topic::warn_of(&args.reader.0.filter, "--filter-topic");
     args.sites.check(home).await?;
+    if args.given.0.quarantine_bytes > Some(0) {
+        super::quarantine::check_support(home).await?;
+    }
     let mut parts = Vec::new();
     if let Err(error) = make(home, &args, &mut parts).await {
         for part in parts.iter().rev() {

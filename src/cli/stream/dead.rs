@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::consumer::{Choice, Consumer};
 use super::get::Entry;
 use super::home::{Home, at, number};
+use super::quarantine::QuarantineArgs;
 use super::report::print_list;
 use crate::fields::{cells, text};
 use crate::output::{complain, counted};
@@ -21,20 +22,26 @@ use crate::output::{complain, counted};
 Examples:
   glocal stream dead orders
   glocal stream dead orders --json | jq -r .reason
+  glocal stream dead readings --quarantine            messages of sites that were set aside
   glocal stream purge orders-dead                     deletes the dead letters of a work queue
 
 If there are more than --count, a note says how many, and so does 'omitted' in the last object of
---json.")]
+--json. With --quarantine, that object has 'more' instead.")]
 pub(super) struct Dead {
     #[command(flatten)]
     choice: Choice,
     /// Maximum number of messages.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     count: usize,
+    #[command(flatten)]
+    quarantine: QuarantineArgs,
 }
 
 /// Runs `glocal stream dead`.
 pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
+    if let Some(selected) = args.quarantine.selection(&args.choice.stream) {
+        return selected.list(home, args.count).await;
+    }
     let consumer = args.choice.find(home).await?;
     let Consumer { stream, name, title, .. } = &consumer;
     let mut found = Vec::new();
@@ -109,16 +116,22 @@ fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
 #[command(after_help = "\
 Examples:
   glocal stream redrive orders
+  glocal stream redrive readings --quarantine   releases the messages that the stream now takes
 
 Each message gets all its deliveries again. If several consumers share one stream for dead letters,
 the letters of all of them go back.")]
 pub(super) struct Redrive {
     #[command(flatten)]
     choice: Choice,
+    #[command(flatten)]
+    quarantine: QuarantineArgs,
 }
 
 /// Runs `glocal stream redrive`.
 pub(super) async fn redrive(home: &Home, args: Redrive) -> anyhow::Result<ExitCode> {
+    if let Some(selected) = args.quarantine.selection(&args.choice.stream) {
+        return selected.release(home).await;
+    }
     let consumer = args.choice.find(home).await?;
     let Consumer { stream, name, title, .. } = &consumer;
     let mut count = home.repeat(title, || home.streams.redrive_consumer(stream, name)).await?;

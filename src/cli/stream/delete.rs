@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::at_sites;
 use super::copies::warn_of_consumers;
 use super::filters::warn_of_no_match;
-use super::home::{Home, name};
+use super::home::{Home, name, site};
+use super::quarantine::Selected;
 use crate::input::{agrees, is_interactive};
 use crate::output::counted;
 
@@ -18,6 +19,7 @@ use crate::output::counted;
 Examples:
   glocal stream purge orders                          deletes all messages; consumers stay
   glocal stream purge events --subject 'events.test.>'
+  glocal stream purge readings --quarantine           deletes only what was set aside
   glocal stream purge events --keep 1000 --yes")]
 pub(super) struct Purge {
     /// Name of the stream.
@@ -32,6 +34,12 @@ pub(super) struct Purge {
     /// Keeps this number of newest messages.
     #[arg(long, value_name = "N", conflicts_with = "before")]
     keep: Option<u64>,
+    /// Deletes the messages of sites that the stream has set aside, and none of the stream itself.
+    #[arg(long, conflicts_with_all = ["before", "keep"])]
+    quarantine: bool,
+    /// With --quarantine: only the messages of this site.
+    #[arg(long, value_name = "SITE", value_parser = site, requires = "quarantine", conflicts_with_all = ["before", "keep"])]
+    from: Option<String>,
     /// Does not ask for confirmation on a terminal.
     #[arg(short, long)]
     yes: bool,
@@ -39,8 +47,12 @@ pub(super) struct Purge {
 
 /// Runs `glocal stream purge`.
 pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> {
-    let Purge { stream, subject, before, keep, yes } = args;
-    let which = if subject.is_none() && before.or(keep).is_none() { "all" } else { "the selected" };
+    let Purge { stream, subject, before, keep, quarantine, from, yes } = args;
+    let which = if subject.is_none() && from.is_none() && before.or(keep).is_none() { "all" } else { "the selected" };
+    if quarantine {
+        confirm(home, &format!("{which} messages in the quarantine of {stream}"), yes)?;
+        return Selected { stream: &stream, site: from.as_deref(), filter: subject.as_deref() }.discard(home).await;
+    }
     confirm(home, &format!("{which} messages of {stream}"), yes)?;
     let mut selection = Selection::all();
     if let Some(filter) = &subject {

@@ -12,10 +12,11 @@ use super::at_sites;
 use super::consumer::state;
 use super::copies::{self, show_origin};
 use super::home::{Home, at, name, number};
+use super::settings::quarantine_bytes;
 use super::site_data::SiteData;
 use super::units::{show_duration, show_period, show_size, show_time};
-use crate::fields::{cells, without_nulls};
-use crate::output::{self, Out, complain, escape, further_table, note};
+use crate::fields::{cells, text, without_nulls};
+use crate::output::{self, Out, complain, counted, escape, further_table, note};
 
 /// Arguments of `glocal stream list`.
 #[derive(Debug, clap::Args)]
@@ -109,6 +110,8 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("max-messages", config.max_msgs.map(|max| max.to_string())),
         ("max-bytes", config.max_bytes.map(show_size)),
         ("max-age", config.max_age.map(show_period)),
+        ("quarantine", quarantine_bytes(config).map(|bytes| format!("up to {} for each site", show_size(bytes)))),
+        ("set-aside", quarantined(&info)),
         ("senders", config.metadata.get(SENDER_KEY).filter(|value| *value == "true").map(|_| "stored".to_owned())),
         ("ordered", names_of(&consumers, |config| config.max_ack_pending_per_subject.is_some())),
         ("sync-acks", names_of(&consumers, |config| has_sync(config, "acks"))),
@@ -122,6 +125,7 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         "sources": data.added_to(&info, "sources"),
         "mirror": answer.get("mirror"),
         "sites": data.added_to(&info, "sites"),
+        "quarantine": answer.pointer("/state/glocal_quarantine"),
         "config": answer.get("config"),
         "created": answer.get("created"),
         "state": answer.get("state"),
@@ -134,6 +138,15 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
         further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
     })
+}
+
+/// Returns the number of quarantined messages of each site in one line, or `None` if there are none.
+fn quarantined(info: &StreamInfo) -> Option<String> {
+    let sites = at(info.json(), "/state/glocal_quarantine").as_array()?.iter().map(|site| {
+        let messages = counted(number(site, "/messages"), "message");
+        format!("{messages} from {} ({})", text(site, "site"), show_size(number(site, "/bytes")))
+    });
+    Some(Vec::from_iter(sites).join(", "))
 }
 
 /// Returns the names of the consumers that have a setting, if there are any.

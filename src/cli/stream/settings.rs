@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use glocal_client::{ConsumerConfig, Discard, Retention, Source, StreamConfig};
 use glocal_core::home::subjects_collide;
-use glocal_core::jetstream::{ORDER_KEY, SCHEDULES_KEY, SYNC_KEY};
+use glocal_core::jetstream::{ORDER_KEY, QUARANTINE_KEY, SCHEDULES_KEY, SYNC_KEY};
 use glocal_core::limits::DUPLICATE_WINDOW_NS_DEFAULT;
 use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_KEY;
@@ -24,6 +24,8 @@ pub(crate) struct Given {
     pub(crate) is_queue: Option<bool>,
     pub(crate) stores_sender: Option<bool>,
     pub(crate) takes_schedules: Option<bool>,
+    /// Limit of the quarantine for each site. 0 turns it off.
+    pub(crate) quarantine_bytes: Option<u64>,
     /// True for a stream that exists at every site, and false for one that does not.
     pub(crate) at_sites: Option<bool>,
     pub(crate) limits: Limits,
@@ -120,6 +122,15 @@ impl Settings for Given {
                 .key("duplicate_window")
                 .flag("duplicate-window", "Time in which a repeated message id is recognised; 2m by default")
                 .shown(|config| show::period(config.duplicate_window.filter(|window| *window != usual_window(config)))),
+            Row::<Self>::new(Form::Size(|given, bytes| given.quarantine_bytes = Some(bytes)))
+                .key("quarantine")
+                .flag(
+                    "quarantine",
+                    "Sets aside the messages of sites that the stream refuses, up to this size for each site. With 0, the \
+                     default, such a message stops the replication from its site",
+                )
+                .under("Copies")
+                .shown(|config| show::size(quarantine_bytes(config))),
         ]
     }
 }
@@ -211,6 +222,11 @@ impl Given {
             Some(false) => config.metadata.remove(SENDER_KEY),
             None => None,
         };
+        match self.quarantine_bytes {
+            Some(0) => config.metadata.remove(QUARANTINE_KEY),
+            Some(bytes) => config.metadata.insert(QUARANTINE_KEY.to_owned(), bytes.to_string()),
+            None => None,
+        };
         self.apply_schedules(config);
         self.limits.apply(config);
         if let Some(is_marked) = self.at_sites {
@@ -296,6 +312,11 @@ fn usual_window(config: &StreamConfig) -> Duration {
 /// Returns true if the metadata of a stream refuses new schedules.
 pub(crate) fn refuses_schedules(config: &StreamConfig) -> bool {
     config.metadata.get(SCHEDULES_KEY).is_some_and(|value| value == "false")
+}
+
+/// Returns the limit of a stream's quarantine for each site, if it has one.
+pub(crate) fn quarantine_bytes(config: &StreamConfig) -> Option<u64> {
+    config.metadata.get(QUARANTINE_KEY)?.parse().ok().filter(|bytes| *bytes > 0)
 }
 
 fn schedule_subject(stream: &str) -> String {

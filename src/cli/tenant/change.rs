@@ -112,6 +112,7 @@ impl Change<'_> {
         if !steps.mistakes.is_empty() {
             return Err(ConfigErrors::sorted(steps.mistakes).into());
         }
+        super::quarantine::recommend(&held, declared, &steps, &file.part);
         let warnings = Known { held: &held, declared, steps: &steps }.expand(file)?;
         steps.warnings.extend(warnings);
         Ok((held, steps))

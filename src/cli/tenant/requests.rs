@@ -174,7 +174,7 @@ pub(super) fn rehearsal(held: &Held, sites: Vec<SiteName>) -> anyhow::Result<Reh
         ignores_replicas: false,
         compresses: false,
     };
-    let mut rehearsal = Rehearsal::new(quota, Sites { own: None, all: sites, confinement: None });
+    let mut rehearsal = Rehearsal::new(quota, Sites { all: sites, ..Sites::default() });
     for config in held.streams.values() {
         rehearsal.add_stream(&json!(config))?;
     }

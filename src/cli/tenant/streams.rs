@@ -36,6 +36,9 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
             "nothing was changed; remove the key, or ask the operator to upgrade the home to 0.9.0",
         ));
     }
+    if declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.quarantine_bytes > Some(0)) {
+        crate::stream::quarantine::check_store(home, &usage)?;
+    }
     let mut held = Held { usage, ..Held::default() };
 
     for info in home.repeat("streams", || home.streams.list_streams()).await? {

@@ -16,6 +16,7 @@ mod older;
 mod order;
 mod problem;
 mod publishers;
+mod quarantine;
 mod refusals;
 mod remarks;
 mod storage;
@@ -68,6 +69,7 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     found.extend(storage::advice(facts));
     found.extend(refusals::find(facts));
     found.extend(copies::find(facts));
+    found.extend(quarantine::find(facts));
     found.extend(traffic::find(facts));
     found.extend(publishers::find(facts));
     let (notes, problems): (_, Vec<_>) = order::fair(found).into_iter().partition(|one| one.level == Level::Note);

@@ -19,6 +19,7 @@ use super::{UNLIMITED, is_default, parse_filters, read_json};
 use crate::limits::{FIRST_SEQUENCE_MAX, TTL_NS_MIN};
 
 mod at_sites;
+mod quarantine;
 mod schedules;
 
 /// Maximum number of sources in the configuration of a stream. A source for all sites counts once.
@@ -363,6 +364,7 @@ impl StreamConfig {
             return Err(ApiError::stream_config(format!("the metadata '{SENDER_KEY}' is \"true\" or \"false\"")));
         }
         self.check_schedules_setting()?;
+        self.check_quarantine_setting()?;
         if self.deny_purge && self.allow_rollup_hdrs {
             return refuse("roll-ups require the purge permission");
         }

@@ -7,7 +7,9 @@ use glocal_core::name::SiteName;
 
 use super::Home;
 use crate::Now;
-use crate::keeper::{CopyReport, CopySums, Gap, Queue, RefusalReport, SessionsReport, Storage, StreamReport};
+use crate::keeper::{
+    CopyReport, CopySums, Gap, QuarantineReport, Queue, RefusalReport, SessionsReport, Storage, StreamReport,
+};
 use crate::limits::{
     SURVEY_COPIES_MAX, SURVEY_GAPS_MAX, SURVEY_QUEUES_MAX, SURVEY_STEP_ITEMS, SURVEY_STREAMS_MAX,
     SURVEY_TENANT_QUEUES_MAX,
@@ -24,6 +26,8 @@ pub struct Survey {
     pub copies: Vec<(TenantKey, CopyReport)>,
     /// Figures of all sources and mirrors, by tenant and by the store of their origins.
     pub copy_sums: Vec<(TenantKey, Option<SiteName>, CopySums)>,
+    /// Streams that have set messages aside: at most [`SURVEY_GAPS_MAX`] of each tenant.
+    pub quarantines: Vec<(TenantKey, QuarantineReport)>,
     /// Differences between homes and sites: at most [`SURVEY_GAPS_MAX`] of each tenant.
     pub gaps: Vec<(TenantKey, Gap)>,
     /// The [`SURVEY_STREAMS_MAX`] largest streams, sorted likewise.
@@ -106,6 +110,8 @@ impl Home {
                 let found = member.keeper.survey_copies(SURVEY_COPIES_MAX, now.time);
                 survey.copies.extend(found.copies.into_iter().map(|copy| (*tenant, copy)));
                 survey.copy_sums.extend(found.sums.into_iter().map(|(site, sums)| (*tenant, site, sums)));
+                let quarantines = member.keeper.survey_quarantines(SURVEY_GAPS_MAX);
+                survey.quarantines.extend(quarantines.into_iter().map(|report| (*tenant, report)));
                 let streams = member.keeper.survey_streams(SURVEY_STREAMS_MAX);
                 survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
             }

@@ -9,4 +9,5 @@ mod host;
 mod mirror;
 pub(super) mod origin;
 pub(super) mod path;
+pub(super) mod quarantine;
 pub(super) mod source;

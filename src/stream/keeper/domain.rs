@@ -3,6 +3,7 @@
 //!
 //! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead back to it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{Confinement, Region};
@@ -11,7 +12,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::name::SiteName;
 use glocal_core::site::{Addressed, BucketOrigins, is_of_bucket, site_form};
 
-use crate::keeper::{Answer, Keeper, Operation};
+use crate::keeper::{Answer, Keeper, Operation, SiteBroker};
 
 /// Place of a store among those of its tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct Sites {
     pub all: Vec<SiteName>,
     /// Rights of the confined ones among them.
     pub confinement: Option<Arc<Confinement>>,
+    /// Broker of each site, by the name of the site.
+    pub brokers: BTreeMap<String, SiteBroker>,
 }
 
 impl Sites {

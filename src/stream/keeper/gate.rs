@@ -16,6 +16,8 @@
 //! | redrive | the sender of the request | read the letter, and write the message | in turns |
 //! | schedule | its publisher | write the target | afterwards; periods are skipped |
 //! | source, mirror | its creator | read the message, and write the copy | in turns, where it is stored |
+//! | quarantine | the store | | in turns |
+//! | release from it | the sender of the request | read and write the message | in turns |
 //! | republishing | the agent that has set it | read the message, and write the new subject | in turns, when it leaves |
 //! | delivery, get | the reader | read the message | as [`super::bounds::budget`] says |
 //! | queue of an MQTT session | its publisher, and its reader | still write the message, and read it | at its broker |
@@ -35,6 +37,7 @@ mod joins;
 mod moves;
 mod own;
 mod publishes;
+mod quarantine;
 mod reads;
 mod sessions;
 
@@ -52,6 +55,7 @@ use glocal_core::time::Time;
 pub(super) use self::claims::{Claim, check_direct_mirror};
 pub(super) use self::own::listed_for;
 pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
+pub(super) use self::quarantine::QuarantineTurn;
 use super::bounds::budget::{Amount, Work};
 use super::bounds::ledger::AccountId;
 use super::publishing::directives::{Directives, Header};

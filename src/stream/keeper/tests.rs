@@ -60,6 +60,7 @@ mod past_filters;
 mod patch;
 mod priority;
 mod push;
+mod quarantine;
 mod queues;
 mod rates;
 mod reach;

@@ -135,6 +135,8 @@ catalogue! {
     CopyStopped in Copy;
     /// A source or a mirror has missed messages.
     CopyMissed in Copy;
+    /// A stream has set replicated messages aside.
+    Quarantined in Copy;
     /// A home and a site disagree about a stream.
     SiteGap in Copy;
     /// Certificates of clients end soon.

@@ -32,6 +32,7 @@ impl NodeCollector {
         gauges(e, "stream_copy_silence_seconds", "Longest time since a copy has heard of its origin", silence)?;
         gauges(e, "stream_copy_messages", "Messages that copies have stored", each(|sums| sums.copied))?;
         gauges(e, "stream_copy_missed", "Messages that copies never get", each(|sums| sums.missed))?;
+        gauges(e, "stream_copy_quarantined", "Refused messages that are set aside", each(|sums| sums.quarantined))?;
         let unsure = each(|sums| sums.maybe_missed);
         gauges(e, "stream_copy_maybe_missed", "Deleted messages that may have matched the filters of copies", unsure)?;
         gauges(e, "stream_copy_restarts", "Times that copies have begun again", each(|sums| sums.restarts))

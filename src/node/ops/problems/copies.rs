@@ -59,7 +59,7 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
             (false, ("has no room", "Purge the stream, or raise its limit or the quota. The copy then goes on."))
         }
         CopyState::Refused => {
-            (true, ("is refused", "Restore its creator's rights, or update the stream as a client that has them."))
+            (true, ("is refused", "The messages wait at the origin, and follow when the cause is removed."))
         }
         CopyState::Loop => (true, ("copies itself", "Remove one of the copies in the loop.")),
         CopyState::Failed => (true, ("has failed", "Run 'glocal stream check' at both ends.")),

@@ -245,11 +245,12 @@ fn busy_tenants_share_the_commits_by_weight() {
 fn the_backlogs_of_copies_share_the_commits_by_weight() {
     let [mut origin, mut world] = [1, 2].map(|seed| World::new(seed, 2, &json!({})));
     world.home.set(SECOND, QUOTA, 3, &world.pool.account(SECOND).unwrap(), 0);
-    origin.sites = Sites { own: SiteName::parse("plant").ok(), all: Vec::new(), confinement: None };
+    origin.sites = Sites { own: SiteName::parse("plant").ok(), ..Sites::default() };
     for (tenant, backlog) in [(FIRST, 2500), (SECOND, 5000)] {
-        world
-            .home
-            .set_sites(tenant, Sites { own: None, all: origin.sites.own.iter().cloned().collect(), confinement: None });
+        world.home.set_sites(
+            tenant,
+            Sites { own: None, all: origin.sites.own.iter().cloned().collect(), ..Sites::default() },
+        );
         origin.ask(tenant, "STREAM.CREATE.S", &json!({ "name": "S", "subjects": ["s"] }));
         (0..backlog).for_each(|_| _ = origin.send(tenant, "s", "", &"x".repeat(256)));
     }

@@ -51,7 +51,7 @@ impl Stores {
             world.sites = Sites {
                 own: site(store),
                 all: [MILL, PLANT].into_iter().filter_map(site).collect(),
-                confinement: None,
+                ..Sites::default()
             };
             world.quota = SMALL;
             world.crash();

@@ -15,6 +15,11 @@ impl StreamConfig {
         self.mark() == Some("true")
     }
 
+    /// Returns true if the stream `origin` at a site gets its subjects from this one.
+    pub(crate) fn is_defined_as(&self, origin: &str) -> bool {
+        self.name == origin && self.is_at_sites() && !self.is_bucket()
+    }
+
     fn mark(&self) -> Option<&str> {
         self.metadata.0.as_ref()?.get(AT_SITES_KEY).map(String::as_str)
     }

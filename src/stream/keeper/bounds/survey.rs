@@ -154,7 +154,7 @@ pub struct StreamReport {
 impl Keeper {
     /// Returns the `max` largest streams.
     pub(crate) fn survey_streams(&self, max: usize) -> Vec<StreamReport> {
-        let mut streams: Vec<_> = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted).collect();
+        let mut streams: Vec<_> = self.catalog.streams.iter().filter(|(_, stream)| stream.row.is_visible()).collect();
         streams.sort_by_key(|(_, stream)| Reverse(stream.state.bytes));
         let reports = streams.into_iter().take(max).map(|(id, stream)| {
             let is_mirror = stream.row.config.mirror.is_some();

@@ -223,6 +223,8 @@ impl Keeper {
             "used_bytes": self.used_bytes(),
             "queued_bytes": self.queued_bytes(),
             "retained_bytes": retained.map_or(0, |state| state.bytes),
+            "quarantined_bytes": self.catalog.quarantines().map(|(.., state)| state.bytes).sum::<u64>(),
+            "has_confined_sites": self.sites.confinement.is_some(),
             "limits": limits,
             // Earlier releases lack these features.
             "at_sites": true, "changes": true, "schedules_key": true,
@@ -254,7 +256,7 @@ impl Keeper {
 
     /// Returns each stream that is not deleted, followed by its consumers.
     fn listed_owners(&self) -> impl Iterator<Item = Owner> {
-        let streams = self.catalog.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        let streams = self.catalog.streams.iter().filter(|(_, stream)| stream.row.is_visible());
         streams.flat_map(|(&id, _)| {
             let consumers = self.catalog.consumers_of(id).map(|consumer| Owner::Consumer(consumer.id));
             std::iter::once(Owner::Stream(id)).chain(consumers)

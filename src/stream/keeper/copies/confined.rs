@@ -5,16 +5,18 @@
 
 use bytes::Bytes;
 use glocal_core::access::bundle::Region;
+use glocal_core::home::subject_takes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::name::{RawName, SiteName};
+use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::origin::{ORIGIN_HEADER, Stamp};
 use glocal_core::sender;
 
-use super::host::{Copies, Parts};
+use super::host::{Copies, CopiesView, Parts};
 use crate::config::{StreamConfig, literal};
 use crate::keeper::publishing::headers::without;
 use crate::keeper::requests::answers::rewrite;
-use crate::keeper::{Owner, Rights, Sites};
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{Owner, Rights, Sites, SourceId};
 use crate::protocol::{Message, Mode, Request, Want};
 
 /// Reason why a store serves the request of a copy.
@@ -102,29 +104,68 @@ impl Sites {
         Err(refusal(format!("the site '{own}' is confined, and copies only from the home")))
     }
 
-    /// Checks a message that was copied from the store `from`. Returns it without a sender or an origin that a confined site
-    /// may not claim.
-    ///
-    /// The site may have acknowledged it under older rules. So a refusal stops the copy, and skips nothing.
-    pub(super) fn check_copied(&self, from: &str, message: Message) -> Result<Message, ApiError> {
-        let Some(region) = self.confined(from) else { return Ok(message) };
-        if !RawName::parse(message.subject.as_bytes()).is_ok_and(|name| region.may_store(name)) {
-            return Err(refusal(format!(
-                "the site '{from}' is confined, and its clients may not write the subject of its message {}; \
-                 grant that right, or delete the message at the site",
-                message.seq
-            )));
-        }
+    /// Returns false if the store `from` is confined, and its clients may not write a subject.
+    pub(super) fn may_store(&self, from: &str, subject: &str) -> bool {
+        self.confined(from).is_none_or(|region| literal(subject).is_some_and(|name| region.may_store(name)))
+    }
+
+    /// Returns a message of the store `from` without a sender or an origin that a confined site may not claim.
+    pub(super) fn without_false_claims(&self, from: &str, message: Message) -> Message {
+        let Some(region) = self.confined(from) else { return message };
         let forged = sender::without(&message.headers).filter(|_| !sender::names_only(region, &message.headers));
         let headers = forged.map_or(message.headers, Into::into);
-        Ok(Message { headers: with_own_origin(&headers, from, region), ..message })
+        Message { headers: with_own_origin(&headers, &message.subject, from, region), ..message }
     }
 }
 
+impl CopiesView<'_> {
+    /// Checks the subject of a message that a copy has got from a confined site.
+    ///
+    /// The site may have acknowledged it under older rules. So a refused message waits or is set aside, and is never dropped.
+    pub(super) fn check_copied(&self, id: SourceId, message: &Message) -> Result<(), ApiError> {
+        let source = self.sources.source(id)?;
+        let from = source.store(self.sites);
+        if self.sites.confined(from).is_none() {
+            return Ok(());
+        }
+        let stream = self.catalog.stream(id.stream)?;
+        let config = &stream.row.config;
+        let (cause, remedy) = if !self.sites.may_store(from, &message.subject) {
+            ("its clients may not write", "grant that right")
+        } else if config.is_defined_as(&source.row.origin.stream) && !collects(stream, &message.subject) {
+            ("this stream does not have", "add that subject")
+        } else {
+            return Ok(());
+        };
+        let quarantine = if config.mirror.is_none() { ", give the stream a quarantine" } else { "" };
+        Err(refusal(format!(
+            "the site '{from}' is confined, and {cause} the subject of its message {}; \
+             {remedy}{quarantine}, or delete the message at the site",
+            message.seq
+        )))
+    }
+}
+
+/// Returns true if a stream at every site takes a subject from a confined one. Its readers need permissions only for
+/// its own subjects, so any other one could block them.
+fn collects(stream: &Stream, subject: &str) -> bool {
+    let Some(name) = literal(subject) else { return false };
+    if stream.subjects().iter().any(|own| subject_takes(own, name)) {
+        return true;
+    }
+    // Without a quarantine, each removal of a subject under traffic would stop the replication.
+    let defined = stream.row.defined.iter().filter(|_| stream.row.config.quarantine_bytes().is_none());
+    let mut former = defined.flat_map(|defined| &defined.former_subjects);
+    former.any(|text| RawFilter::parse(text.as_bytes()).is_ok_and(|former| subject_takes(&former, name)))
+}
+
 /// Returns headers whose origin, if they have one, names the confined `site` and a subject that its clients may write.
-fn with_own_origin(block: &Bytes, site: &str, region: Region<'_>) -> Bytes {
+/// The message's own `subject` is checked later, so a message that is set aside keeps its identity.
+fn with_own_origin(block: &Bytes, subject: &str, site: &str, region: Region<'_>) -> Bytes {
     let rest = without(block, &[ORIGIN_HEADER]);
-    let is_own = |stamp: &Stamp<'_>| literal(stamp.subject).is_some_and(|name| region.may_store(name));
+    let is_own = |stamp: &Stamp<'_>| {
+        stamp.subject == subject || literal(stamp.subject).is_some_and(|name| region.may_store(name))
+    };
     match Stamp::of(block).filter(is_own) {
         // Another name is no reason to change the identity, because the site may have been renamed.
         Some(stamp) => rewrite(&rest, &[(ORIGIN_HEADER, &Stamp { store: site, ..stamp }.to_string())], &[]),

@@ -14,23 +14,24 @@ use glocal_core::time::Time;
 use serde_json::Value;
 
 use super::definitions::{Definitions, Gap};
+use super::quarantine::QuarantineReport;
 use super::source::{CopySurvey, Sources};
 use crate::clock::Clock;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::consuming::consumer::Consumer;
-use crate::keeper::gate::{Admission, Locked, Stop};
+use crate::keeper::gate::{Admission, Locked, QuarantineTurn, Stop};
 use crate::keeper::lend::{lend, lend_fields};
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::reading::spans::Spans;
 use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::state::catalog::{Catalog, Stream};
 use crate::keeper::{
-    Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Progress, Quota, Rights, Sites, SourceId,
-    StepError, StreamId,
+    Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Progress, Quota, RemovalKind, Rights, Sites,
+    SourceId, StepError, StreamId,
 };
 use crate::key::Key;
 use crate::protocol::Request;
-use crate::rows::{Entry, Pending, StateRow, Stored};
+use crate::rows::{Entry, Pending, StateRow, Stored, StreamRow};
 
 /// Sources, mirrors, their origins and the definitions of one tenant, during one call of its keeper.
 pub(in crate::keeper) struct Copies<'k> {
@@ -109,6 +110,11 @@ impl Keeper {
         self.copies_view().survey_gaps(max, now)
     }
 
+    /// Returns the `max` streams that have set the most messages aside.
+    pub(crate) fn survey_quarantines(&self, max: usize) -> Vec<QuarantineReport> {
+        self.copies_view().survey_quarantines(max)
+    }
+
     /// Returns the number of copies.
     pub(crate) fn copy_count(&self) -> usize {
         self.sources.all.len()
@@ -174,6 +180,21 @@ impl Copies<'_> {
         fn put_consumer(&mut self, consumer: Consumer);
         fn delete_consumer(&mut self, id: ConsumerId) -> Result<(), StepError>;
         fn send_advisory(&mut self, name: &str, facts: &Value, failed: Option<ConsumerId>);
+
+        // Quarantines.
+        fn await_quarantine_turn(&mut self, id: SourceId, message: &Stored) -> Result<QuarantineTurn, Stop>;
+        fn admit_released(&mut self, stream: StreamId, subject: Arc<str>, message: Locked, rights: &dyn Rights)
+            -> Result<Admission, Stop>;
+        fn release_to_request(&mut self, message: Locked, rights: &dyn Rights) -> Result<Stored, ApiError>;
+        fn put_new_stream(&mut self, row: StreamRow, filters: Vec<RawFilter>) -> Result<StreamId, ApiError>;
+        fn rolls(&self, stream: &Stream) -> bool;
+        fn settle(&mut self, stream: StreamId) -> Result<Progress, StepError>;
+        fn check_room_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
+            -> Result<(), StepError>;
+        fn prepare_removal(&mut self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError>;
+        fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Rights);
+        fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError>;
+        fn page_bytes(&self) -> usize;
 
         // The session store, whose peers send their requests as copies do.
         fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>>;

@@ -10,6 +10,7 @@
 //! | `requests` | asks, and takes the answers |
 //! | `arrivals` | unpacks them |
 //! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
+//! | `stamps` | writes the headers that a source adds |
 //! | `lives` | remembers the lives of the origin, for its restore |
 //! | `purges` | passes the purges of a bucket's mirror on to its origin |
 //! | `report` | shows the states |
@@ -39,6 +40,7 @@ mod plan;
 mod purges;
 mod report;
 mod requests;
+mod stamps;
 
 pub(in crate::keeper) use batches::Outcome;
 pub(super) use report::CopySurvey;

@@ -86,6 +86,7 @@ impl Keeper {
 
         let stored = self.catalog.stream_mut(stream)?;
         let retention = stored.row.config.retention;
+        let is_visible = stored.row.is_visible();
         if stored.row.config.republish.is_some() && !stored.row.is_closed() {
             lower(&mut stored.republish_from, seq);
         }
@@ -97,7 +98,10 @@ impl Keeper {
         self.note_growth(stream, bytes)?;
         self.charge_backlog(stream, admission.writer(), seq, bytes);
         self.charge_writer(stream, message);
-        self.note_appended(message);
+        // A quarantined message can have the subject of a retained value, and must not reach other stores as one.
+        if is_visible {
+            self.note_appended(message);
+        }
         Ok(seq)
     }
 

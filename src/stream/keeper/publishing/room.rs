@@ -80,7 +80,7 @@ impl Shares {
     fn of(catalog: &Catalog, quota_bytes: u64) -> Self {
         let quarter = quota_bytes / 4;
         let (mut mirrored_bytes, mut used, mut unused, mut least) = (0, 0_u64, 0_u64, 0);
-        for stream in catalog.streams.values().filter(|stream| !stream.row.is_deleted) {
+        for stream in catalog.streams.values().filter(|stream| stream.row.is_visible()) {
             match (&stream.row.config.mirror, limit(stream.row.config.max_bytes)) {
                 (Some(_), _) => mirrored_bytes += stream.state.bytes,
                 (None, Some(max_bytes)) if stream.state.last_ns != 0 => used = used.saturating_add(max_bytes),
@@ -271,7 +271,11 @@ impl Keeper {
     pub(in crate::keeper) fn quota_refusal(&mut self, rights: &dyn Rights, refused: StreamId) -> ApiError {
         let mut error = ApiError::resource_limits();
         let catalog = &self.catalog;
-        let largest = catalog.streams.iter().max_by_key(|(_, stream)| stream.state.bytes);
+        let largest = catalog
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.row.is_visible())
+            .max_by_key(|(_, stream)| stream.state.bytes);
         self.cache.visit(catalog.streams.len());
         let is_shown = |stream: &Stream| stream.state.bytes > 0 && may_request(rights, "INFO", &stream.row.config.name);
         let Some((&stream_id, largest)) = largest.filter(|(_, stream)| is_shown(stream)) else {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::keys::fit_keys;
 use super::strict::check_body;
 use crate::config::read_json;
+use crate::keeper::copies::quarantine::Action;
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Answer, Keeper, Operation, Progress, StepError, done};
 
@@ -120,6 +121,13 @@ impl Keeper {
             ["STREAM", "DELETE", name] => self.delete_stream(name, operation),
             ["STREAM", "PURGE", name] => self.purge(name, operation),
             ["STREAM", "REDRIVE", name] => self.consumers().redrive_letters(name, operation),
+            ["STREAM", "QUARANTINE", "LIST", name] => self.copies().serve_quarantine(Action::List, name, operation),
+            ["STREAM", "QUARANTINE", "RELEASE", name] => {
+                self.copies().serve_quarantine(Action::Release, name, operation)
+            }
+            ["STREAM", "QUARANTINE", "DISCARD", name] => {
+                self.copies().serve_quarantine(Action::Discard, name, operation)
+            }
             ["STREAM", "SCHEDULES", name] => self.list_schedules(name, operation),
             ["STREAM", "MSG", "GET", name] => self.get_message(name, operation),
             ["STREAM", "MSG", "DELETE", name] => self.delete_message(name, operation).map(Progress::Done),

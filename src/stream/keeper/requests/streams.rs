@@ -5,7 +5,7 @@ use std::num::NonZero;
 use std::sync::Arc;
 
 use glocal_core::home::subject_overlaps;
-use glocal_core::jetstream::{AT_SITES_KEY, ApiError, ErrorKind};
+use glocal_core::jetstream::{AT_SITES_KEY, ApiError, ErrorKind, QUARANTINE_KEY, SCHEDULES_KEY};
 use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
 
@@ -147,7 +147,7 @@ impl Keeper {
             info,
             unknown_metadata(
                 &settings,
-                &[glocal_core::sender::SENDER_KEY, AT_SITES_KEY, glocal_core::jetstream::SCHEDULES_KEY],
+                &[glocal_core::sender::SENDER_KEY, AT_SITES_KEY, SCHEDULES_KEY, QUARANTINE_KEY],
             ),
         ))
     }
@@ -363,6 +363,7 @@ impl Keeper {
             self.delete_consumer(id)?;
         }
         self.remove_all(stream_id)?;
+        self.copies().discard_quarantines(stream_id)?;
 
         // The stream stays under its number until `maintain_stream` has deleted all its rows.
         let mut stream = self.catalog.remove_stream(stream_id)?;
@@ -418,6 +419,7 @@ impl Keeper {
             "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
             "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
             "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
+            "glocal_quarantine": self.copies_view().quarantine_info(stream_id),
             "glocal_refusal": query.glocal_refusal.then(|| self.refusal_for_room(stream_id)),
             "glocal_foreign_seq": query.glocal_foreign_seq.then_some(self.catalog.stream(stream_id)?.row.foreign_seq()),
         });
@@ -468,7 +470,7 @@ impl Keeper {
         let fits = |stream: &Stream| {
             wanted.iter().all(|wanted| stream.subjects().iter().any(|one| subject_overlaps(one, wanted)))
         };
-        let present = || self.catalog.streams.iter().filter(|(_, one)| !one.row.is_deleted && !one.row.is_closed());
+        let present = || self.catalog.streams.iter().filter(|(_, one)| one.row.is_visible() && !one.row.is_closed());
         // Clients look for an object store by its subjects, and a mirror has none.
         let is_stored = present().any(|(_, stream)| fits(stream));
         let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));

@@ -15,6 +15,7 @@ pub(in crate::keeper) fn check_body(tokens: &[&str], body: &[u8]) -> Result<(), 
     let known: &[&str] = match *tokens {
         ["STREAM", "PURGE", _] => &["filter", "seq", "keep"],
         ["STREAM", "MSG", "DELETE", _] => &["seq", "no_erase"],
+        ["STREAM", "QUARANTINE", _, _] => &["site", "filter", "cursor"],
         ["CONSUMER", "PAUSE", _, _] => &["pause_until"],
         ["STREAM", "DELETE" | "REDRIVE", _] | ["CONSUMER", "DELETE" | "REDRIVE", _, _] => &[],
         _ => return Ok(()),

@@ -174,6 +174,8 @@ pub(in crate::keeper) struct Catalog {
     consumer_names: BTreeMap<(StreamId, Hash), u32>,
     /// Open streams that exist at every site.
     pub(in crate::keeper) marked: BTreeSet<StreamId>,
+    /// Hidden streams that are quarantines. No name leads to them.
+    pub(in crate::keeper) quarantined: BTreeSet<StreamId>,
     /// Filters of all streams, sorted by their prefix.
     pub(in crate::keeper) filters: Vec<StreamFilter>,
     /// Estimated memory of all configurations, in bytes.
@@ -341,6 +343,8 @@ impl Catalog {
         // A deleted stream stays until its rows are swept, but its name and its subjects are free at once.
         if stream.row.is_closed() {
             self.closed_names.insert(self.hash(&stream.row.config.name), id);
+        } else if stream.row.quarantine.is_some() && !stream.row.is_deleted {
+            self.quarantined.insert(id);
         } else if !stream.row.is_deleted {
             self.stream_names.insert(self.hash(&stream.row.config.name), id);
             self.marked.extend(stream.row.config.is_at_sites().then_some(id));
@@ -362,6 +366,7 @@ impl Catalog {
             self.stream_names.remove(&hash);
             self.closed_names.remove(&hash);
             self.marked.remove(&id);
+            self.quarantined.remove(&id);
             self.filters.retain(|stored| stored.stream != id);
         }
         self.config_bytes -= config_bytes(&stream.row.config);
@@ -405,7 +410,9 @@ impl Catalog {
 
     /// Recounts the indexes and totals. With `is_at_rest`, the totals must have the latest changes of the consumers.
     pub(in crate::keeper) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
-        let streams = || self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
+        let hidden = self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted && !stream.row.is_visible());
+        findings.compare("quarantines", &self.quarantined, &hidden.map(|(id, _)| *id).collect());
+        let streams = || self.streams.iter().filter(|(_, stream)| stream.row.is_visible());
         let (closed, open): (Vec<_>, Vec<_>) = streams().partition(|(_, stream)| stream.row.is_closed());
         for (kept, streams) in [(&self.stream_names, &open), (&self.closed_names, &closed)] {
             let names = streams.iter().map(|(id, stream)| (self.hash(&stream.row.config.name), **id));

@@ -6,6 +6,7 @@ use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use serde_json::Value;
 
+use crate::keeper::copies::quarantine::Sweep;
 use crate::keeper::gate::Claim;
 use crate::keeper::publishing::atomic::Commit;
 use crate::keeper::reading::batch::BatchGet;
@@ -57,6 +58,7 @@ pub(in crate::keeper) struct Job {
     pub(in crate::keeper) unpacking: Option<Box<Unpacking>>,
     pub(in crate::keeper) commit: Option<Box<Commit>>,
     pub(in crate::keeper) changes: Option<Box<ChangeSet>>,
+    pub(in crate::keeper) sweep: Option<Box<Sweep>>,
     pub(in crate::keeper) expiry: Expiry,
     /// Stream of a publish.
     pub(in crate::keeper) publishes_to: Option<StreamId>,

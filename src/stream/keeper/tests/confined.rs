@@ -193,7 +193,12 @@ fn the_key_ends_a_running_copy_between_sites_at_once() {
     confine(&mut stores, true, &[]);
     let tell = |stores: &mut Stores, at: usize| {
         let all = [PLANT, MILL].into_iter().filter_map(site).collect();
-        stores.homes[at].keeper.set_sites(Sites { own: site(at), all, confinement: stores.confinement.clone() });
+        stores.homes[at].keeper.set_sites(Sites {
+            own: site(at),
+            all,
+            confinement: stores.confinement.clone(),
+            ..Sites::default()
+        });
     };
     // The mill does not cooperate, and its requests no longer arrive.
     stores.loses = |from, _| from == MILL;

@@ -127,6 +127,7 @@ pub(super) struct Stores {
     sites: Vec<usize>,
     /// Rights of the sites. Only the home knows them, because a thief would ignore them.
     pub(super) confinement: Option<Arc<glocal_core::access::bundle::Confinement>>,
+    pub(super) brokers: BTreeMap<String, SiteBroker>,
     /// Store whose messages to and from others are lost.
     pub(super) cut: Option<usize>,
     /// Every so many messages between stores, one is lost. 0 loses none.
@@ -167,6 +168,7 @@ impl Stores {
             sender: None,
             sites: vec![],
             confinement: None,
+            brokers: BTreeMap::new(),
             cut: None,
             loses_every: 0,
             loses: |_, _| false,
@@ -188,6 +190,7 @@ impl Stores {
                 own: site(index),
                 all: sites.iter().filter_map(|one| site(*one)).collect(),
                 confinement: self.confinement.clone().filter(|_| index == HOME),
+                brokers: self.brokers.clone(),
             });
         }
     }

@@ -4,12 +4,12 @@
 //! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and here they
 //! would let one site stop the copy or delete the messages of another.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE, METERED_REST_MS};
 use glocal_core::name::RawName;
-use glocal_core::origin::Stamp;
 use glocal_core::time::Time;
 use serde_json::json;
 
@@ -18,11 +18,10 @@ use crate::clock::text_of;
 use crate::config::Transform;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::copies::host::{Copies, Parts};
-use crate::keeper::copies::path::{Path, PathVerdict};
 use crate::keeper::gate::Stop;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
-use crate::keeper::{CopyState, Owner, Progress, Sites, SourceId, StepError, done};
+use crate::keeper::{CopyState, Owner, Progress, SourceId, StepError, done};
 use crate::key::Kind;
 use crate::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
 use crate::protocol::{CopyBatch, Message, Mode, Position, Restart, Want};
@@ -38,6 +37,8 @@ pub(in crate::keeper) enum Outcome {
     Missed,
     /// It is a schedule, which a mirror between the source and the schedule's stream holds as a plain message.
     Schedule,
+    /// The stream refuses it for good, and has set it aside.
+    Quarantined,
     /// A limit refuses it.
     Full(Shape, ApiError),
     /// The tenant's rate allows it at this time.
@@ -94,7 +95,7 @@ impl Copies<'_> {
         }
 
         if let Some(message) = message {
-            let message = self.sites().check_copied(self.sources().source(id)?.store(self.sites()), message)?;
+            let message = self.sites().without_false_claims(self.sources().source(id)?.store(self.sites()), message);
             match done!(self.store_copied(id, &plan, &message)?) {
                 Outcome::Full(shape, error) => return self.block(id, shape, &error),
                 Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),
@@ -240,7 +241,10 @@ impl Copies<'_> {
     }
 
     fn store_copied(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
-        let (transform, subject) = select(plan, message)?;
+        let (transform, subject) = match self.view().check_copied(id, message).and_then(|()| select(plan, message)) {
+            Err(_) if self.view().sets_aside(id.stream) => return self.store_refused(id, plan, message),
+            selected => selected?,
+        };
         done!(self.settle_for_room(id.stream)?);
         if plan.mode != Mode::Source {
             return Ok(Progress::Done(self.store_mirrored(id, subject, message)?));
@@ -250,21 +254,11 @@ impl Copies<'_> {
         if directives.raw(Header::Schedule).is_some() {
             return Ok(Progress::Done(Outcome::Schedule));
         }
-        let source = self.sources().source(id)?;
-        let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(self.sites()));
-        match path.passage(&self.view().full_name(id.stream)?) {
-            PathVerdict::Open => {}
-            PathVerdict::Loop => return Ok(Progress::Done(Outcome::Looped)),
-            PathVerdict::TooLong => return Ok(Progress::Done(Outcome::Missed)),
-        }
-        let name = match &plan.origin.external {
-            Some(_) => format!("{}:{}", plan.origin.name, source.store(self.sites())),
-            None => plan.origin.name.clone(),
+        let name = self.view().name_in_headers(id, plan)?;
+        let headers = match self.view().stamp(id, &name, Some(transform), message)? {
+            ControlFlow::Continue(headers) => headers,
+            ControlFlow::Break(skipped) => return Ok(Progress::Done(skipped)),
         };
-        let destination = if transform.renames() { transform.to.as_str() } else { ">" };
-        let place = format!("{name} {} {} {destination} {}", message.seq, transform.from, message.subject);
-        let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, self.sites()));
-        let headers = path.stamp(&message.headers, &place, origin.ok_or_else(ApiError::bad_request)?);
         let mut stored = Stored { subject, ns: self.clock().ns, headers, payload: message.payload.clone() };
         if self.catalog().stream(id.stream)?.row.config.allow_msg_counter
             && !done!(self.add_copied_counter(id.stream, &mut stored, &name, &message.subject)?)
@@ -280,10 +274,29 @@ impl Copies<'_> {
 
         let shape = Shape::of_copied(admission.message(), &message.headers);
         if let Some(error) = self.lack_of_room(id.stream, &shape, Allowance::default())? {
+            if self.view().sets_aside(id.stream) && self.view().never_fits(id.stream, &shape) {
+                return self.store_refused(id, plan, message);
+            }
             return Ok(Progress::Done(Outcome::Full(shape, error)));
         }
         self.append_expiring(&admission, Entry::default(), ttl)?;
         Ok(Progress::Done(Outcome::Stored))
+    }
+
+    /// Sets a refused message aside, unless the source would have skipped it anyway.
+    fn store_refused(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
+        if Directives::parse(&message.headers).raw(Header::Schedule).is_some() {
+            return Ok(Progress::Done(Outcome::Schedule));
+        }
+        let name = self.view().name_in_headers(id, plan)?;
+        let transform = select(plan, message).ok().map(|(transform, _)| transform);
+        let headers = match self.view().stamp(id, &name, transform, message)? {
+            ControlFlow::Continue(headers) => headers,
+            ControlFlow::Break(skipped) => return Ok(Progress::Done(skipped)),
+        };
+        let subject = Arc::clone(&message.subject);
+        let stored = Stored { subject, ns: self.clock().ns, headers, payload: message.payload.clone() };
+        self.set_aside(id, stored).map(Progress::Done)
     }
 
     /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all the time.
@@ -328,7 +341,7 @@ impl Copies<'_> {
             Outcome::Looped => Some(&mut source.row.looped),
             Outcome::Missed => Some(&mut source.row.missed),
             Outcome::Stored => Some(&mut source.row.copied),
-            Outcome::Schedule | Outcome::Full(..) | Outcome::Waits(_) => None,
+            Outcome::Quarantined | Outcome::Schedule | Outcome::Full(..) | Outcome::Waits(_) => None,
         };
         if let Some(count) = count {
             *count = count.saturating_add(1);
@@ -404,15 +417,6 @@ impl Copies<'_> {
         self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts, None);
         Ok(())
     }
-}
-
-/// Returns the stamp for the first copy of a message. `path` ends with the source's origin.
-fn first_stamp<'a>(message: &'a Message, path: &'a Path, source: &Source, sites: &Sites) -> Option<Stamp<'a>> {
-    // Mirrors keep the sequences and times of the stream at their beginning.
-    let (stream, _) = path.beginning(source.upstream.len() + 1, sites)?;
-    // A source of release 0.8.0 has kept neither, but its path still names the first site.
-    let (_, store) = path.beginning(usize::MAX, sites)?;
-    Some(Stamp { ns: message.ns, seq: message.seq, stream, store, subject: &message.subject })
 }
 
 /// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have filtered.

@@ -32,9 +32,20 @@ impl Copies<'_> {
         if self.sites().confinement.is_some() {
             self.end_unwarranted_runs(before);
         }
+        self.drop_batches_of_revoked(before);
         self.plan_definitions();
         for stream in self.catalog().copying_streams() {
             self.wake(Owner::Source(SourceId::planner(stream)), self.now());
+        }
+    }
+
+    /// Drops the unstored batches of brokers that were just revoked. A quarantine would take them for their successors'.
+    fn drop_batches_of_revoked(&mut self, before: &Sites) {
+        let has_changed =
+            |site: &str| before.brokers.get(site).is_some_and(|old| Some(old) != self.sites().brokers.get(site));
+        let outdated = self.sources().all.iter().filter(|(_, source)| has_changed(&source.row.origin.store));
+        for id in outdated.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.pause_source(id, self.now());
         }
     }
 

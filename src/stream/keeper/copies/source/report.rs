@@ -138,6 +138,8 @@ pub struct CopySums {
     pub missed: u64,
     /// Further messages that may have been missed.
     pub maybe_missed: u64,
+    /// Messages that are in a quarantine now.
+    pub quarantined: u64,
     /// Restarts ever.
     pub restarts: u64,
 }
@@ -250,6 +252,10 @@ impl CopiesView<'_> {
             let maybe_missed = self.maybe_missed(*id);
             survey.sums.entry(site.clone()).or_default().add(source, state, maybe_missed, now);
             found.push((Reverse((state, source.row.missed, maybe_missed, source.lag)), *id, source, plan, site));
+        }
+        for (_, held, state) in self.catalog.quarantines() {
+            let site = SiteName::parse_store(&held.site).unwrap_or_default();
+            survey.sums.entry(site).or_default().quarantined += state.messages;
         }
         found.sort_by_key(|(urgency, ..)| *urgency);
         for (_, id, source, plan, site) in found.into_iter().take(max) {

@@ -112,7 +112,7 @@ impl Keeper {
         self.cache.visit(self.catalog.filters.len());
         let subject = draft.streams.get(name)?.subjects().get(self.job.as_ref()?.done)?;
         let held = self.catalog.streams.iter().filter(|(id, _)| !draft.replaced.contains(id));
-        let held = held.map(|(_, stream)| &**stream).filter(|one| !one.row.is_deleted && !one.row.is_closed());
+        let held = held.map(|(_, stream)| &**stream).filter(|one| one.row.is_visible() && !one.row.is_closed());
         held.chain(draft.streams.values()).filter(|other| other.row.config.name != name).find_map(|other| {
             let taken = other.subjects().iter().find(|taken| subjects_collide(taken, subject))?;
             let reason = format!("'{subject}' overlaps '{taken}' of the stream {}", other.row.config.name);

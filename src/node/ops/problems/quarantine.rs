@@ -1,0 +1,27 @@
+//! Reports the streams that have set replicated messages aside. Nothing is lost or held up, so this is only a warning.
+
+use glocal_stream::keeper::QuarantineReport;
+
+use super::facts::{Facts, Owner};
+use super::problem::{Level, Problem, counted};
+use crate::controller::health::Reason;
+
+/// Number of sites that a problem names.
+const SITES_NAMED_MAX: usize = 3;
+
+pub(super) fn find(facts: &Facts) -> Vec<Problem> {
+    facts.store.owned(&facts.store.survey.quarantines).map(|(owner, report)| of_stream(owner, report)).collect()
+}
+
+fn of_stream(owner: &Owner, report: &QuarantineReport) -> Problem {
+    let named = Vec::from_iter(report.sites.keys().take(SITES_NAMED_MAX).map(String::as_str)).join(", ");
+    let others = if report.sites.len() > SITES_NAMED_MAX { " and other sites" } else { "" };
+    let state = |messages: &str| {
+        format!("Stream {} of {} has {messages} from {named}{others} in quarantine", report.stream, owner.tenant)
+    };
+    let cause = "The stream has refused them, and readers do not get them. Remove the cause and release them with \
+                 'glocal stream redrive --quarantine', or discard them with 'glocal stream purge --quarantine'.";
+    let step = owner.command("stream dead --quarantine", Some(&report.stream));
+    let problem = Problem::new(Level::Warning, Reason::Quarantined, state("messages"), cause, step);
+    problem.title(state(&counted(report.messages(), "message"))).tenant(&owner.tenant).stream(&report.stream)
+}

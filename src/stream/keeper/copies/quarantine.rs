@@ -1,0 +1,179 @@
+//! Sets aside the replicated messages that a stream refuses for good, so that the later ones can follow.
+//!
+//! A *quarantine* is a hidden stream for the messages of one site that one stream has refused. The catalog does not
+//! index its name, so no consumer, get or copy reaches it. As a stream, it is encrypted, checked, backed up and billed
+//! like any other. It exists only while it has messages.
+//!
+//! A message enters in the commit that moves its source's position, and leaves in the commit that stores it in its
+//! stream. So a crash neither loses nor duplicates it. It has its subject at the site, and the headers of a replicated
+//! message, including its identity. `requests` lists, releases and discards the messages.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+use serde_json::{Value, json};
+
+use super::host::{Copies, CopiesView};
+use super::source::Outcome;
+use crate::config::{StreamConfig, limit};
+use crate::keeper::publishing::room::Shape;
+use crate::keeper::state::catalog::{Catalog, config_bytes};
+use crate::keeper::{SourceId, StepError, StreamId};
+use crate::limits::DEAD_LETTER_RESERVE_BYTES;
+use crate::rows::{Entry, Quarantine, StateRow, Stored, StreamRow};
+
+mod release;
+mod requests;
+
+pub(in crate::keeper) use requests::{Action, Sweep};
+
+/// Part of the tenant's quota that one site may fill in all streams together. A stolen site must leave room for others.
+const SITE_QUOTA_PERCENT: u64 = 10;
+/// Part of the quota that all sites may fill together. One wrong rule can affect all of them.
+const ALL_QUOTA_PERCENT: u64 = 25;
+
+/// Messages that one stream has set aside.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QuarantineReport {
+    /// Name of the stream.
+    pub stream: String,
+    /// Number of messages by the name of their site.
+    pub sites: BTreeMap<String, u64>,
+}
+
+impl QuarantineReport {
+    /// Returns the number of messages of all sites.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.sites.values().sum()
+    }
+}
+
+impl Copies<'_> {
+    /// Puts a message of a source into the quarantine. Fails if that is full, which stops only this source.
+    pub(super) fn set_aside(&mut self, id: SourceId, message: Stored) -> Result<Outcome, StepError> {
+        let source = self.sources().source(id)?;
+        let site = source.store(self.sites());
+        let wanted = Quarantine {
+            stream: id.stream.0,
+            origin: source.row.origin.stream.clone(),
+            site: site.to_owned(),
+            broker: self.sites().brokers.get(site).cloned(),
+        };
+        self.visit(self.catalog().quarantined.len());
+        self.check_quarantine_room(&wanted, message.size())?;
+        let turn = match self.await_quarantine_turn(id, &message) {
+            Ok(turn) => turn,
+            Err(stop) => return stop.into_outcome(),
+        };
+        let quarantine = self.ensure_quarantine(wanted)?;
+        self.append_expiring(&turn.admit(quarantine, message), Entry::default(), None)?;
+        Ok(Outcome::Quarantined)
+    }
+
+    fn check_quarantine_room(&self, wanted: &Quarantine, bytes: u64) -> Result<(), ApiError> {
+        let stream = self.catalog().stream(StreamId(wanted.stream))?;
+        let filled = |is_counted: &dyn Fn(&Quarantine) -> bool| -> u64 {
+            let counted = self.catalog().quarantines().filter(|(_, held, _)| is_counted(held));
+            bytes + counted.map(|(.., state)| state.bytes).sum::<u64>()
+        };
+        let quota_bytes = self.quota().bytes;
+        let limit_bytes = stream.row.config.quarantine_bytes().unwrap_or(0);
+        // A log that deletes old messages for the quota keeps that full for ever, and must not stop for it.
+        let credit_bytes = if self.rolls(stream) { DEAD_LETTER_RESERVE_BYTES } else { 0 };
+        let limit = if filled(&|held| held.site == wanted.site && held.stream == wanted.stream) > limit_bytes {
+            format!("the stream's setting of {limit_bytes} bytes")
+        } else if filled(&|held| held.site == wanted.site) > quota_bytes / 100 * SITE_QUOTA_PERCENT {
+            format!("{SITE_QUOTA_PERCENT} % of the tenant's quota")
+        } else if filled(&|_| true) > quota_bytes / 100 * ALL_QUOTA_PERCENT {
+            format!("{ALL_QUOTA_PERCENT} % of the tenant's quota for all sites together")
+        } else if self.used_bytes() + bytes > quota_bytes.saturating_add(credit_bytes) {
+            "the tenant's quota".to_owned()
+        } else if self.is_full() {
+            "the size of the disk".to_owned()
+        } else {
+            return Ok(());
+        };
+        let reason = format!(
+            "the quarantine for '{}' is full, at {limit}; release its messages with 'glocal stream redrive \
+             --quarantine', discard them with 'glocal stream purge --quarantine', or raise that limit",
+            wanted.site
+        );
+        Err(ApiError::new(ErrorKind::NotPermitted, reason))
+    }
+
+    fn ensure_quarantine(&mut self, wanted: Quarantine) -> Result<StreamId, ApiError> {
+        if let Some((id, ..)) = self.catalog().quarantines().find(|(_, held, _)| **held == wanted) {
+            return Ok(id);
+        }
+        let stream = &self.catalog().stream(StreamId(wanted.stream))?.row.config.name;
+        let config = StreamConfig::of_quarantine(stream, &wanted.site);
+        self.check_memory(config_bytes(&config))?;
+        let row = StreamRow { quarantine: Some(Box::new(wanted)), ..StreamRow::new(config, self.clock().ns) };
+        self.put_new_stream(row, Vec::new())
+    }
+
+    /// Deletes the quarantines of a stream.
+    pub(in crate::keeper) fn discard_quarantines(&mut self, stream: StreamId) -> Result<(), StepError> {
+        let own: Vec<_> = self.catalog().quarantines_of(stream).map(|(id, ..)| id).collect();
+        own.into_iter().try_for_each(|id| self.discard_stream(id))
+    }
+}
+
+impl CopiesView<'_> {
+    /// Returns true if a stream sets aside the messages that it refuses.
+    pub(super) fn sets_aside(&self, stream: StreamId) -> bool {
+        self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.quarantine_bytes().is_some())
+    }
+
+    /// Returns true if a message would not even fit into the empty stream.
+    pub(super) fn never_fits(&self, stream: StreamId, message: &Shape) -> bool {
+        self.catalog.stream(stream).is_ok_and(|stream| {
+            let config = &stream.row.config;
+            limit(config.max_msg_size).is_some_and(|max| message.content_bytes > max)
+                || limit(config.max_bytes).is_some_and(|max| message.bytes > max)
+        })
+    }
+
+    /// Returns the figures of each site for the information about a stream, or `None` if nothing is set aside.
+    pub(in crate::keeper) fn quarantine_info(&self, stream: StreamId) -> Option<Value> {
+        let mut sites = BTreeMap::<&str, (u64, u64)>::new();
+        for (_, held, state) in self.catalog.quarantines_of(stream) {
+            let (messages, bytes) = sites.entry(&held.site).or_default();
+            *messages += state.messages;
+            *bytes += state.bytes;
+        }
+        let item = |(site, (messages, bytes))| json!({ "site": site, "messages": messages, "bytes": bytes });
+        (!sites.is_empty()).then(|| sites.into_iter().map(item).collect())
+    }
+
+    /// Returns the `max` streams that have set the most messages aside.
+    pub(super) fn survey_quarantines(&self, max: usize) -> Vec<QuarantineReport> {
+        let mut streams = BTreeMap::<&str, BTreeMap<String, u64>>::new();
+        for (_, held, state) in self.catalog.quarantines() {
+            let Ok(stream) = self.catalog.stream(StreamId(held.stream)) else { continue };
+            let sites = streams.entry(&stream.row.config.name).or_default();
+            *sites.entry(held.site.clone()).or_default() += state.messages;
+        }
+        let mut reports: Vec<_> =
+            streams.into_iter().map(|(stream, sites)| QuarantineReport { stream: stream.to_owned(), sites }).collect();
+        reports.sort_by_key(|report| Reverse(report.messages()));
+        reports.truncate(max);
+        reports
+    }
+}
+
+impl Catalog {
+    /// Returns all quarantines, oldest first.
+    pub(in crate::keeper) fn quarantines(&self) -> impl Iterator<Item = (StreamId, &Quarantine, &StateRow)> {
+        self.quarantined.iter().filter_map(|id| {
+            let stream = self.streams.get(id)?;
+            Some((*id, stream.row.quarantine.as_deref()?, &stream.state))
+        })
+    }
+
+    fn quarantines_of(&self, stream: StreamId) -> impl Iterator<Item = (StreamId, &Quarantine, &StateRow)> {
+        self.quarantines().filter(move |(_, held, _)| held.stream == stream.0)
+    }
+}

@@ -1,0 +1,83 @@
+//! Decides if a quarantined message may enter a stream now, and moves it there.
+//!
+//! The decision uses only the quarantine's row, the subject and the size. A thief can choose all headers, so unlike the
+//! redrive of a dead letter, a release takes neither the stream nor the subject from them.
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+
+use crate::config::literal;
+use crate::keeper::copies::host::{Copies, CopiesView};
+use crate::keeper::copies::path::without_stamps;
+use crate::keeper::gate::{Locked, Stop};
+use crate::keeper::publishing::messages::READ_AHEAD;
+use crate::keeper::publishing::room::{Allowance, Shape};
+use crate::keeper::{Progress, Rights, StepError, StreamId, done};
+use crate::rows::{Entry, Quarantine};
+
+impl Copies<'_> {
+    /// Moves one message from a quarantine to the end of its stream.
+    pub(super) fn release(&mut self, from: StreamId, seq: u64, rights: &dyn Rights) -> Result<Progress, StepError> {
+        let message = self.message(from, seq, READ_AHEAD)?;
+        let (stream, subject) = self.view().destination(from, &message)?;
+        // The limits of the stream must see the effects of the message before this one.
+        done!(self.settle(stream)?);
+        let admission = match self.admit_released(stream, subject, message, rights) {
+            Ok(admission) => admission,
+            Err(Stop::Refused(error)) => return Err(error.into()),
+            Err(Stop::Waits(until)) => return self.pause_until(until),
+        };
+        // The message counts for the quota already.
+        self.check_room_of_moved(stream, admission.message(), Allowance::credit(u64::MAX))?;
+        self.prepare_removal(from, seq)?;
+        self.append_expiring(&admission, Entry::default(), None)?;
+        self.remove(from, seq)?;
+        Ok(Progress::Done(()))
+    }
+}
+
+impl CopiesView<'_> {
+    /// Returns the stream and the subject that a message of the quarantine `from` would get, or the reason why it stays.
+    pub(super) fn destination(&self, from: StreamId, message: &Locked) -> Result<(StreamId, Arc<str>), ApiError> {
+        let held = self.catalog.stream(from)?.row.quarantine.as_deref().ok_or_else(ApiError::stream_not_found)?;
+        if !self.sites.has(&held.site) {
+            return Err(refusal("the site was removed"));
+        }
+        if self.sites.brokers.get(&held.site) != held.broker.as_ref() {
+            return Err(refusal("the site's broker was revoked or replaced"));
+        }
+        if !self.sites.may_store(&held.site, message.subject()) {
+            return Err(refusal("the site's clients may not write the subject"));
+        }
+        let (stream, subject) =
+            self.place_of(held, message.subject()).ok_or_else(|| refusal("the stream does not take the subject"))?;
+        let content_bytes = (without_stamps(message.headers()).len() + message.payload_bytes()) as u64;
+        if self.never_fits(stream, &Shape { subject: Arc::clone(&subject), bytes: message.size(), content_bytes }) {
+            return Err(refusal("the message is too large for the stream"));
+        }
+        Ok((stream, subject))
+    }
+
+    /// Returns the stream and the subject under which this store would now collect a message of the site.
+    fn place_of(&self, held: &Quarantine, subject: &Arc<str>) -> Option<(StreamId, Arc<str>)> {
+        let name = literal(subject)?;
+        let refusing = StreamId(held.stream);
+        if self.catalog.stream(refusing).ok()?.row.config.is_defined_as(&held.origin) {
+            // The subject may have moved to another stream at every site.
+            let stream = self.catalog.look_up(name).stream?;
+            let config = &self.catalog.stream(stream).ok()?.row.config;
+            return (config.is_at_sites() && !config.is_bucket()).then(|| (stream, Arc::clone(subject)));
+        }
+        let sources = self.sources.of(refusing).map(|(_, source)| source);
+        let own =
+            sources.filter(|source| source.row.origin.stream == held.origin && source.store(self.sites) == held.site);
+        let mut transforms = own.filter_map(|source| source.plan.as_ref()).flat_map(|plan| &plan.transforms);
+        let transform = transforms.find(|transform| transform.from.matches(name))?;
+        Some((refusing, transform.apply(subject)?))
+    }
+}
+
+fn refusal(reason: &str) -> ApiError {
+    ApiError::new(ErrorKind::NotPermitted, reason)
+}

@@ -1,0 +1,51 @@
+//! Authorises the messages that enter or leave a quarantine.
+
+use std::sync::Arc;
+
+use glocal_core::jetstream::{ApiError, ErrorKind};
+
+use super::{Admission, Locked, Payment, Stop, check_move, headers};
+use crate::keeper::bounds::budget::Work;
+use crate::keeper::publishing::directives::Header;
+use crate::keeper::reading::search::check_subject;
+use crate::keeper::{Keeper, Owner, Rights, SourceId, StreamId};
+use crate::rows::Stored;
+
+/// Proof that the tenant's rate allows a source to set one message aside. That needs no permission, because no reader
+/// gets the message.
+#[derive(Debug)]
+pub(in crate::keeper) struct QuarantineTurn(Payment);
+
+impl QuarantineTurn {
+    pub(in crate::keeper) const fn admit(self, quarantine: StreamId, message: Stored) -> Admission {
+        Admission::new(quarantine, message, self.0)
+    }
+}
+
+impl Keeper {
+    pub(in crate::keeper) fn await_quarantine_turn(
+        &mut self,
+        id: SourceId,
+        message: &Stored,
+    ) -> Result<QuarantineTurn, Stop> {
+        self.await_turn(Work::Copy, Owner::Source(id), id.stream, message.size()).map(QuarantineTurn)
+    }
+
+    /// Admits a quarantined message to a stream. It keeps sender and identity, and loses the headers that would act
+    /// there or in a mirror.
+    pub(in crate::keeper) fn admit_released(
+        &mut self,
+        stream: StreamId,
+        subject: Arc<str>,
+        Locked(message): Locked,
+        rights: &dyn Rights,
+    ) -> Result<Admission, Stop> {
+        check_subject(rights, &message.subject)
+            .and_then(|()| check_move(rights, &subject, &message.headers))
+            .map_err(|_| ApiError::new(ErrorKind::NotPermitted, "this client may not read and write the subject"))?;
+        let headers = headers::dropping(&headers::of_sourced(&message.headers), &[Header::Ttl.name()]);
+        let message = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
+        let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;
+        Ok(Admission::new(stream, message, payment))
+    }
+}
