@@ -35,6 +35,7 @@ OF_THIEF=${EARLIER_BIN:-$MESH_BIN}
 home_has() { on hq stream get readings --raw | grep -x "$1"; }
 has_heard() { grep -- "$2" "$MESH_DIR/run/$1.out"; }
 has_not_heard() { finds_none -- "$2" "$MESH_DIR/run/$1.out"; }
+is_set_aside() { on hq stream dead readings --quarantine | grep "may not write.* $1"; }
 is_stopped() { grep "the site 'plant' is confined" <<<"$(on hq stream info readings --json)"; }
 fails() { ! "$@"; }
 speed_is() { same "$(on hq kv get config speed --raw "${@:2}")" "$1"; }
@@ -120,6 +121,12 @@ check 'the thief cannot purge the home' fails on thief stream purge readings --s
 check 'the thief cannot purge another site' fails on thief stream purge readings --site south --yes --timeout 2s
 check 'the home has all readings' home_has south-1
 check 'so has the other site' grep south-1 <<<"$(on hq stream get readings --site south)"
+must 'the thief forges a reading' on thief stream put readings.south.pump.x forged-aside
+check 'the home sets it aside' eventually 30 is_set_aside forged-aside
+check 'the thief cannot discard it' fails on thief stream purge readings --quarantine --site home --yes --timeout 2s
+check 'the administrator cannot release it' fails_with 'may not write' on hq stream redrive readings --quarantine
+check 'no reader gets it' fails home_has forged-aside
+must 'the quarantine is turned off' on hq stream create readings --update --quarantine 0
 must 'the thief stores a reading of the other site' on thief stream put readings.south.pump.x forged-reading
 check 'the home stops that copy, and says why' eventually 30 is_stopped
 check 'it has not stored the reading' fails home_has forged-reading
