@@ -297,7 +297,7 @@ case_refusals() {
     must 'the receiver takes small messages' api b STREAM.CREATE.files '{"name": "files", "subjects": ["files.>"], "max_msg_size": 1000}'
     on a stream put files.small 1 >/dev/null
     noise 2000 | on a stream put files.medium >/dev/null
-    noise $((1024 * 1024)) | on a stream put files.large >/dev/null
+    noise "$(on b whoami --json | jq .max_payload)" | on a stream put files.large >/dev/null
     on a stream put files.small 4 >/dev/null
     check 'large messages stop no other' ends_with '1 2 0 0 2' files
     check 'the small ones have arrived' shows $'1 files.small 1\n2 files.small 4' on b stream get files
@@ -329,13 +329,14 @@ case_subjects() {
 }
 
 warns_of() { on a status --check | grep -F "$1"; }
-has_open() { [ "$(on a stream metrics --json | jq -s 'map(select(.stream == "bulky") | .open // 0) | add')" -gt "$1" ]; }
+has_returned() { [ "$(on a stream metrics --json | jq -s 'map(select(.stream == "bulky") | .open // 0) | add')" -gt "$1" ]; }
 
 case_bulky() {
     must 'the source has a stream' on a stream create bulky
-    put a bulky.new 1 5000
+    # 42 of these exceed the 4 MiB that may stay pending.
+    printf '%0100000d\n' {1..60} | on a stream put bulky.new --lines >/dev/null
     start_forward bulky --from a --to b --stream bulky
-    check 'the forward looks for other subjects up to its limit' eventually 120 has_open 4096
+    check 'the forward looks for other subjects up to its limit' eventually 120 has_returned 42
     must 'the receiver gets the stream' on b stream create bulky
     check 'all arrive in order' equals a b bulky cat
     stop_subscribers
