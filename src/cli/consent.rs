@@ -24,6 +24,24 @@ pub(crate) struct AdministratorArgs {
     no_administrator: Vec<TenantId>,
 }
 
+/// The flag of the commands that can confine a region.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct CutOffArgs {
+    /// Goes on although brokers of this tenant lose their path, as behind a newly confined region.
+    #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
+    cut_off: Vec<TenantId>,
+}
+
+impl CutOffArgs {
+    pub(crate) fn consent(&self) -> Consent {
+        self.added_to(Consent::default())
+    }
+
+    pub(crate) fn added_to(&self, consent: Consent) -> Consent {
+        Consent { cut_off: self.cut_off.clone(), ..consent }
+    }
+}
+
 impl ConsentArgs {
     pub(crate) fn consent(&self) -> Consent {
         Consent { open: self.open_tenant.clone(), ..self.administrator.consent() }
@@ -41,12 +59,22 @@ pub(crate) fn refused(hazards: &Hazards) -> anyhow::Error {
     let flag = |hazard: &Hazard| match hazard {
         Hazard::Opens(tenant) => format!("--open-tenant {tenant}"),
         Hazard::LastAdministrator(tenant) | Hazard::EndsRules(tenant) => format!("--no-administrator {tenant}"),
+        Hazard::CutsOff(tenant, _) | Hazard::LoneSite { tenant, .. } => format!("--cut-off {tenant}"),
     };
-    let flags: Vec<_> = hazards.0.iter().map(flag).collect();
+    let mut flags: Vec<_> = hazards.0.iter().map(flag).collect();
+    flags.dedup();
     let remedy = match hazards.0.first() {
         Some(Hazard::LastAdministrator(tenant) | Hazard::EndsRules(tenant)) => format!(
             "the operator can first name another one with 'glocal fabric add tenant {tenant} --administrators REGION/NAME'"
         ),
+        Some(Hazard::CutsOff(..)) => {
+            "a site confines its whole region, so keep sites out of the regions of relays, or first give these brokers \
+             an edge to an unconfined one"
+                .to_owned()
+        }
+        Some(Hazard::LoneSite { tenant, site, home, .. }) => {
+            format!("connect {site} by edges that allow '{tenant}' to {home}, directly or over unconfined brokers")
+        }
         Some(Hazard::Opens(_)) | None => "the line unlisted = \"deny\" keeps a tenant closed".to_owned(),
     };
     with_hint(

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use glocal_node::ops::protocol::Request;
-use glocal_node::ops::protocol::edges::{Bridge, Connection, Edge, Edges, Lane, Loss, Window};
+use glocal_node::ops::protocol::edges::{Bridge, Connection, Edge, Edges, Lane, Loss, Unreachable, Window};
 
 use super::output::Out;
 use super::output::further_table;
@@ -29,12 +29,13 @@ pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Shows the edges of a broker, and what waits or was lost there.
-fn show(out: &mut Out, Edges { edges, windows, .. }: &Edges) -> anyhow::Result<()> {
+fn show(out: &mut Out, Edges { edges, windows, unreachable, .. }: &Edges) -> anyhow::Result<()> {
     let rows: Vec<_> = edges.iter().map(edge_row).collect();
     let header =
         ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED", "TRANSPORT"];
     out.table(&header, &rows)?;
     print_lines(out, edges.iter().flat_map(remarks))?;
+    print_lines(out, unreachable.iter().map(unreachable_line))?;
     let connections = rows_of(edges, |edge| &edge.connections, connection_cells);
     let header = ["EDGE", "TENANT", "STATE", "SINCE s", "RTT ms", "UNDER", "REMOTE", "DETAIL"];
     further_table(out, &header, &connections)?;
@@ -73,6 +74,10 @@ fn remarks(Edge { bridge: Bridge { name, detail, .. }, tenants, .. }: &Edge) -> 
         lines.push(format!("{name}: not allowed by the peer: {}", tenants.not_by_peer.join(", ")));
     }
     lines
+}
+
+fn unreachable_line(Unreachable { tenant, brokers, cause }: &Unreachable) -> String {
+    format!("{tenant} has no path to {}: {cause}", names(brokers, NAMED))
 }
 
 /// Returns a row for each item in a list of each edge. The row begins with the name of the edge.

@@ -15,7 +15,7 @@ use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan,
 use serde_json::{Value, json};
 
 use self::show::{show, texts};
-use super::consent::{self, ConsentArgs};
+use super::consent::{self, ConsentArgs, CutOffArgs};
 use super::failure::{new_path, with_hint};
 use super::output::{self, Out};
 use super::sites;
@@ -204,6 +204,8 @@ struct ApplyArgs {
     rotate: Vec<TenantId>,
     #[command(flatten)]
     consent: ConsentArgs,
+    #[command(flatten)]
+    cut_off: CutOffArgs,
 }
 
 impl From<ApplyArgs> for Options {
@@ -213,7 +215,8 @@ impl From<ApplyArgs> for Options {
             (false, true) => Renew::Planned,
             (false, false) => Renew::Nothing,
         };
-        Self { above: args.above, renew, rotate: args.rotate, running: None, consent: args.consent.consent() }
+        let consent = args.cut_off.added_to(args.consent.consent());
+        Self { above: args.above, renew, rotate: args.rotate, running: None, consent }
     }
 }
 

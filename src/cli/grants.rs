@@ -24,6 +24,9 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
         Deny::CrossTenant => {
             "this needs a valid grant of the other tenant, and a broker that serves both tenants; check the tenant's name, too"
         }
+        Deny::ConfinedTenant => {
+            "connect to a broker outside the other tenant's sites, such as its home; docs/PATHS.md says what works at a site"
+        }
         Deny::SealedElsewhere => "connect to a broker that is a member of the sealed tenant",
         _ => return None,
     };

@@ -7,9 +7,10 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_controller::directory::{Changed, reports, tokens};
 use glocal_controller::names::Holder;
-use glocal_core::access::bundle::Revocation;
+use glocal_core::access::bundle::{Bundle, Revocation};
 use glocal_core::access::identity::LeafName;
 use glocal_core::limits::PLAN_BYTES_MAX;
+use glocal_core::mesh::reachability::{Graph, brokers_of, lost_paths};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::Chain;
@@ -384,6 +385,7 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
     reports::forget(&control.directory, broker);
+    warn_of_lost_paths(&bundle, broker);
     complain(
         "note",
         &format!("stop {broker} if you can: until its bundle expires, it serves its own clients by the old rules"),
@@ -396,6 +398,26 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     let mut done = vec![format!("revoked {broker}; 'glocal token create --broker {broker}' lets it join again")];
     done.extend(still_connects(&broker.to_string(), &open));
     spread.print(&changed, &done, json!({"revoked": broker.to_string(), "still_connects_at": open}), json)
+}
+
+/// Names the brokers whose only path leads over a revoked one.
+fn warn_of_lost_paths(bundle: &Bundle, revoked: &NodeId) {
+    const WARNINGS_MAX: usize = 10;
+    let mut lost = Vec::new();
+    for section in bundle.sections() {
+        let before = Graph::of_tenant(bundle.head(), section);
+        if before.neighbours(revoked).count() > 1 {
+            let mut others = brokers_of(bundle.head(), section);
+            others.remove(revoked);
+            lost.extend(lost_paths(section, &others, &before, &before.clone().without(revoked)));
+        }
+    }
+    for paths in lost.iter().take(WARNINGS_MAX) {
+        complain("warning", &format!("until {revoked} joins again, this cuts off {paths}"));
+    }
+    if lost.len() > WARNINGS_MAX {
+        complain("warning", &format!("further groups of brokers without a path: {}", lost.len() - WARNINGS_MAX));
+    }
 }
 
 fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::Result<ExitCode> {

@@ -19,7 +19,7 @@ use serde_json::json;
 use self::change::{Change, Mode};
 use self::desk::Desk;
 use super::connect::{ConnectArgs, connect};
-use super::consent::ConsentArgs;
+use super::consent::{ConsentArgs, CutOffArgs};
 use super::control::WaitArgs;
 use super::output::{self, Out, complain};
 use super::rules::{grants_document, rules_document};
@@ -32,6 +32,7 @@ mod change;
 mod confinement;
 mod declared;
 mod desk;
+mod paths;
 mod purposes;
 mod quarantine;
 mod requests;
@@ -117,6 +118,8 @@ line 'base'. Without this line, it replaces every version. Revocations can only 
         #[command(flatten)]
         consent: ConsentArgs,
         #[command(flatten)]
+        cut_off: CutOffArgs,
+        #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
         common: Common,
@@ -137,8 +140,10 @@ struct Common {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let consent =
-        if let Command::Apply { consent, .. } = &args.command { consent.consent() } else { Consent::default() };
+    let consent = match &args.command {
+        Command::Apply { consent, cut_off, .. } => cut_off.added_to(consent.consent()),
+        _ => Consent::default(),
+    };
     let (common, file, mode, wait) = match args.command {
         Command::Example => {
             let mut out = Out::new();

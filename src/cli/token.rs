@@ -19,6 +19,7 @@ use glocal_fabric::words::{join, some};
 use serde_json::json;
 
 use super::connect::ConnectArgs;
+use super::consent::CutOffArgs;
 use super::control::{ChangeArgs, Control, tenant_ids, with_tenant_id};
 use super::init::{PortArgs, host};
 use super::installation::DirArgs;
@@ -83,7 +84,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the client. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes"])]
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes", "cut_off"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
@@ -119,6 +120,8 @@ pub(crate) struct BrokerArgs {
     ports: PortArgs,
     #[command(flatten)]
     as_site: site::Args,
+    #[command(flatten)]
+    cut_off: CutOffArgs,
     /// Validity of the token, at most 30 days; a number alone means seconds.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = validity)]
     ttl: Duration,
@@ -221,7 +224,7 @@ pub(super) fn call<T>(
 
 fn create(args: &CreateArgs) -> anyhow::Result<CreatedToken> {
     if let Some(id) = &args.broker {
-        let control = args.common.change.control()?;
+        let control = args.common.change.control()?.with(args.of_broker.cut_off.consent());
         return control.installation.as_owner(|| create_for_broker(&control, id, &args.of_broker, args.uses));
     }
     let agent = args.agent.clone().unwrap_or_default();
@@ -253,7 +256,7 @@ pub(super) fn create_for_agent(actor: &Actor, request: NewToken) -> anyhow::Resu
 
 /// Runs `glocal fabric add broker`.
 pub(super) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, json: bool) -> anyhow::Result<ExitCode> {
-    let control = change.control()?;
+    let control = change.control()?.with(args.cut_off.consent());
     show_new(&control.installation.as_owner(|| create_for_broker(&control, id, args, 1))?, json)
 }
 

@@ -389,6 +389,7 @@ impl Turn<'_> {
         let Change { is_upgraded, is_repair, is_rekey, .. } = change;
         // An interrupted change was checked at its start, and must not stop the renewal that completes it.
         consent.is_complete |= new_text.is_none() && directory.is_unfinished();
+        consent.is_urgent |= new_text.is_none() || is_repair;
         let above = above.unwrap_or(Above::Version(0));
         let old = directory.exists().then(|| directory.applied()).transpose()?;
         let plan = new_text.as_ref().map_or_else(|| directory.applied(), |text| directory.parse(text))?;
@@ -410,6 +411,7 @@ impl Turn<'_> {
             }
         }
         let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
+        consent.is_urgent |= revokes;
         let items = directory.describe(&text, &revocations, &rotate);
         // A certificate of this second must be covered, too.
         removed.add(gone, UnixTime(now().0 + 1));

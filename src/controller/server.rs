@@ -307,6 +307,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request
         (Method::GET, api::CLIENTS, _) => administrators::list_clients(call).await,
         (Method::GET, api::ENROLLED, _) => administrators::enrolled(call).await,
         (Method::GET, api::REACH, _) => administrators::reach(call).await,
+        (Method::GET, api::CONFINEMENT, _) => administrators::confinement(call).await,
         (Method::POST, api::TENANT, _) => administrators::tenant_request(call).await,
         _ => est::operation(call).await,
     };

@@ -163,6 +163,8 @@ catalogue! {
     OpenRequests = "open-requests", "too many requests to other tenants wait for an answer";
     /// The tenant has `confine_sites`, and this broker serves only the clients of its own region. Connect to a broker of your region, or enrol a client in this one.
     ConfinedRegion = "confined-region", "this broker is confined, and serves only clients of its own region";
+    /// The owner of the name has `confine_sites`, and a site in this broker's region. Here, a holder of a grant or a superuser can use only what the owner's own clients of this region may. Connect to a broker that is not confined, such as the owner's home.
+    ConfinedTenant = "confined-tenant", "the owner of this name confines this broker to the permissions of its local clients";
 }
 
 impl Deny {

@@ -2,7 +2,9 @@
 //! subscriptions at other brokers.
 
 pub mod edge;
+pub mod exposure;
 pub mod interest;
 pub(crate) mod metered;
+pub mod reachability;
 pub mod routes;
 pub mod topology;

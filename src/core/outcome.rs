@@ -83,7 +83,7 @@ impl Outcome {
             D::AmbiguousFlatName | D::SharedClass | D::ReplyOwner | D::AdvisoryWrite | D::HomeOnly => Self::Expected,
             D::DenyList | D::NotInAllowList | D::EdgeTenant | D::SealedElsewhere | D::Role => Self::Expected,
             D::NotAStore | D::ReservedTopic | D::ReservedProperty | D::NotAdministrator => Self::Expected,
-            D::ConfinedRegion => Self::Expected,
+            D::ConfinedRegion | D::ConfinedTenant => Self::Expected,
             // Identities. Anybody can cause these.
             D::Unidentified | D::CertMalformed | D::CertNoTenant | D::CertAmbiguousTenant => Self::Expected,
             D::CertStringType | D::CertBadTenant | D::CertAmbiguousName | D::CertNodeName => Self::Expected,

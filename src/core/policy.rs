@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
-use crate::access::bundle::{Filled, Section, ruled};
+use crate::access::bundle::{Filled, Region, Section, ruled};
 use crate::access::identity::{Principal, Role};
 use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
@@ -24,13 +24,15 @@ use crate::limits::SINK_BYTES_PER_WORK;
 use crate::mesh::edge::Edge;
 use crate::mqtt::{RETAINED_PREFIX, is_session_name, ruled_filter};
 use crate::name::{
-    Class, ClassSet, Destination, Filter, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
+    Class, ClassSet, Destination, Filter, Label, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
     flat_inbox, qualified_rest,
 };
 use crate::outcome::Outcome;
 use crate::site::{Addressed, home_form, is_of_copy};
 use crate::tenant::{Tenant, Tenants};
 use crate::time::Time;
+
+mod confined;
 
 /// Rule that allowed an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +113,8 @@ pub struct Administer<'a> {
 pub trait Operation: sealed::Sealed {
     /// Kind of access in log lines.
     const ACCESS: Access;
+    /// False if the operation neither sends nor receives messages.
+    const IS_TRAFFIC: bool = true;
 
     /// Decides the operation. Only [`Policy::authorize`] calls this.
     ///
@@ -118,6 +122,12 @@ pub trait Operation: sealed::Sealed {
     /// The reason for refusing.
     #[doc(hidden)]
     fn decide(&self, policy: &Policy, principal: &Principal) -> Result<(Scope, Rule), Deny>;
+
+    /// Returns true if the operation of another tenant's client has its full effect at a broker of a confined region.
+    #[doc(hidden)]
+    fn works_in(&self, _region: Region<'_>, _principal: &Principal) -> bool {
+        true
+    }
 }
 
 mod sealed {
@@ -182,6 +192,8 @@ pub struct Policy {
     givers: HashMap<TenantId, BTreeSet<TenantId>>,
     naming: Naming,
     sinks: Vec<Sink>,
+    /// Region of this broker.
+    region: Option<Label>,
 }
 
 impl Policy {
@@ -194,7 +206,7 @@ impl Policy {
                 givers.entry(grant.tenant.clone()).or_default().insert(tenant.id().clone());
             }
         }
-        Self { epoch, tenants, givers, naming: Naming::default(), sinks: Vec::new() }
+        Self { epoch, tenants, givers, naming: Naming::default(), sinks: Vec::new(), region: None }
     }
 
     /// Sets the names that clients may write.
@@ -207,6 +219,12 @@ impl Policy {
     #[must_use]
     pub fn sinks(self, sinks: Vec<Sink>) -> Self {
         Self { sinks, ..self }
+    }
+
+    /// Sets the region of this broker, which tenants may have confined.
+    #[must_use]
+    pub fn in_region(self, region: Label) -> Self {
+        Self { region: Some(region), ..self }
     }
 
     /// Returns the epoch. Cached decisions are valid for one epoch only.
@@ -258,9 +276,9 @@ impl Policy {
         let text = name.as_bytes();
         match class {
             Some(class) => {
-                Destination::qualify(own, class, text).is_ok_and(|d| self.authorize(principal, Write(d)).is_ok())
+                Destination::qualify(own, class, text).is_ok_and(|d| Write(d).decide(self, principal).is_ok())
             }
-            None => Filter::qualify(own, text).is_ok_and(|filter| self.authorize(principal, Read(filter)).is_ok()),
+            None => Filter::qualify(own, text).is_ok_and(|filter| Read(filter).decide(self, principal).is_ok()),
         }
     }
 
@@ -275,6 +293,20 @@ impl Policy {
     /// # Errors
     /// The reason for refusing.
     pub fn authorize<O: Operation>(&self, principal: &Arc<Principal>, object: O) -> Result<Permit<O>, Deny> {
+        let permit = self.authorize_entered(principal, object)?;
+        if matches!(permit.rule, Rule::Grant(_)) || (O::IS_TRAFFIC && principal.role() == Role::Superuser) {
+            self.check_confinement(&permit)?;
+        }
+        Ok(permit)
+    }
+
+    /// Works as [`Self::authorize`] for a message that is already in the mesh. Its sender may be at any broker, so the
+    /// confinement of this one does not count.
+    ///
+    /// # Errors
+    /// The reason for refusing.
+    #[inline]
+    pub fn authorize_entered<O: Operation>(&self, principal: &Arc<Principal>, object: O) -> Result<Permit<O>, Deny> {
         let (scope, rule) = object.decide(self, principal)?;
         Ok(Permit { scope, rule, object, principal: Arc::clone(principal), epoch: self.epoch })
     }
@@ -510,6 +542,10 @@ impl Operation for Write<'_> {
         let may_delay = *rule == Rule::Shared && class.is_reliable();
         if may_delay { Err(Deny::SharedClass) } else { Ok(decision) }
     }
+
+    fn works_in(&self, region: Region<'_>, principal: &Principal) -> bool {
+        principal.region() == Some(region.name()) && region.may_write(self.0.raw())
+    }
 }
 
 /// Returns true if no grant covers a name: those for the tenant's home, and retained messages.
@@ -545,6 +581,10 @@ impl Operation for Read {
         let raw = if id == principal.tenant() { &*ruled } else { filter.raw() };
         policy.decide(principal, id.as_str(), filter.form().has_tenant(), Names::Read(filter.classes(), raw))
     }
+
+    fn works_in(&self, region: Region<'_>, _principal: &Principal) -> bool {
+        region.may_subscribe(self.0.raw())
+    }
 }
 
 impl Operation for Relay<'_> {
@@ -563,6 +603,7 @@ impl Operation for Relay<'_> {
 
 impl Operation for Administer<'_> {
     const ACCESS: Access = Access::Read;
+    const IS_TRAFFIC: bool = false;
 
     fn decide(&self, policy: &Policy, principal: &Principal) -> Result<(Scope, Rule), Deny> {
         match (principal.role(), self.tenant) {

@@ -7,3 +7,13 @@ mod quote;
 pub use decode::{ByteOrder, DecodeError, Decoded, decode};
 pub use hex::{Hex, hex, parse_hex};
 pub use quote::{is_unprintable, printable, printable_json, printable_lines, shell_word};
+
+/// Joins the first `count_max` items with commas, and counts the rest.
+pub fn first_few<T: std::fmt::Display>(mut items: impl Iterator<Item = T>, count_max: usize) -> String {
+    let named: Vec<_> = items.by_ref().take(count_max).map(|item| item.to_string()).collect();
+    let named = named.join(", ");
+    match items.count() {
+        0 => named,
+        rest => format!("{named} and {rest} more"),
+    }
+}

@@ -40,6 +40,8 @@ pub enum Question {
     Trace(trace::Probe),
     /// The site that the broker is. The answer is an [`OwnSite`].
     Site,
+    /// The effects of `confine_sites`. The answer is a [`reach::ConfinementEffects`].
+    Confinement,
 }
 
 /// Answer to [`Question::Site`].

@@ -30,6 +30,8 @@ pub const ENROLLED: &str = "/glocal/v1/enrolled";
 pub const TENANT: &str = "/glocal/v1/tenant";
 /// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
 pub const REACH: &str = "/glocal/v1/reach";
+/// Route of the effects of `confine_sites` on the brokers of an administrator's tenant.
+pub const CONFINEMENT: &str = "/glocal/v1/confinement";
 /// Route of the usage of an administrator's tenant. Its query is `from=<day>&to=<day>&by=<tenant, broker, day or edge>`.
 pub const USAGE: &str = "/glocal/v1/usage";
 /// Route of a broker's records of usage. Its query is `from=<day>`.

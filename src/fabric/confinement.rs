@@ -1,6 +1,6 @@
 //! Says in words what a tenant's confined sites may do, and what leaves more to the thief of one than its owner may expect.
 
-use glocal_core::access::bundle::{AgentRule, Region, Section};
+use glocal_core::access::bundle::{AgentRule, Allowance, Region, Section};
 use glocal_core::name::{Label, NodeId};
 
 use crate::words::some;
@@ -23,7 +23,7 @@ pub fn rights(section: &Section, regions: &[Label]) -> Vec<String> {
 }
 
 fn names(region: Region<'_>, write: bool) -> String {
-    let listed = some(region.filters(write));
+    let listed = some(region.allowed(write));
     match (region.is_open(write), listed.is_empty()) {
         (true, _) => "everything".to_owned(),
         (false, true) => "nothing".to_owned(),
@@ -48,6 +48,12 @@ pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId])
     if !shared.is_empty() {
         warnings.push(format!("each site may write {shared}, and so act for all others; put {{region}} into these rules, or give them a region"));
     }
+    let overlapping = some(section.rules.iter().filter_map(|rule| overlap(section, regions, rule)));
+    if !overlapping.is_empty() {
+        warnings.push(format!(
+            "a stolen site can choose the names of its clients, and so write the subjects of other sites: {overlapping}; put {{region}} into these rules, or give each region its own prefix of names"
+        ));
+    }
     let exposed = some(administrators.iter().filter(|one| regions.contains(one.region())));
     if !exposed.is_empty() {
         warnings.push(format!(
@@ -55,6 +61,22 @@ pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId])
         ));
     }
     warnings
+}
+
+/// Describes a rule for the fleet of one confined region, if its `{agent}` can reach the subjects of another site.
+fn overlap(section: &Section, regions: &[Label], rule: &AgentRule) -> Option<String> {
+    let is_for_fleet = rule.write && rule.agent_prefix().is_some() && !rule.is_for_replies() && !only_reads(rule);
+    let region = rule.region.as_ref().filter(|region| is_for_fleet && regions.contains(region))?;
+    let own = Allowance::of(rule, region)?;
+    let any = Label::parse(ANY_SITE).ok()?;
+    let is_reached = |other: &AgentRule| {
+        let place = other.region.as_ref().unwrap_or(&any);
+        let is_of_other_site = place != region && (*place == any || regions.contains(place));
+        is_of_other_site && Allowance::of(other, place).is_some_and(|theirs| theirs.intersects(own))
+    };
+    let is_unbounded = own.to_string() == "*.>";
+    let mut allowing = section.rules.iter().filter(|other| !other.deny && !other.is_for_replies());
+    (is_unbounded || allowing.any(is_reached)).then(|| format!("'{own}' in {region}"))
 }
 
 fn is_shared_right(rule: &AgentRule) -> bool {
@@ -86,6 +108,23 @@ mod tests {
 
     fn section(file: &str) -> Section {
         Section::new(TenantId::parse("acme").unwrap(), [0; 32]).with_part(parse_part(file, "file").unwrap().1, 0)
+    }
+
+    #[test]
+    fn the_fleet_of_one_region_is_limited_by_its_prefix_or_causes_a_warning() {
+        let regions = ["plant", "south"].map(|name| Label::parse(name).unwrap());
+        let fleets = |plant: &str, south: &str| {
+            let rule = "[[rule]]\neffect = 'allow'\naccess = 'write'\nfilter = '{agent}.>'";
+            section(&format!("unlisted = 'deny'\n{rule}\nregion = 'plant'\n{plant}\n{rule}\nregion = 'south'\n{south}"))
+        };
+        let apart = fleets("agent = 'shelly*'", "agent = 'tasmota*'");
+        assert_eq!(rights(&apart, &regions)[1], "the region plant may write shelly*.>, and read nothing");
+        assert_eq!(warnings(&apart, &regions, &[]), [""; 0]);
+
+        let alike = fleets("agent = 'shelly*'", "agent = 'shellyplug*'");
+        assert!(warnings(&alike, &regions, &[])[0].contains("'shelly*.>' in plant"));
+        let any_name = fleets("", "agent = 'tasmota*'");
+        assert!(warnings(&any_name, &regions[..1], &[])[0].contains("'*.>' in plant"));
     }
 
     #[test]

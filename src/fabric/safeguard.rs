@@ -1,7 +1,7 @@
-//! Keeps a change from opening a *closed* tenant, in which a client may do only what a rule allows, and from taking its last
-//! administrator.
+//! Keeps a change from opening a *closed* tenant, in which a client may do only what a rule allows, from taking its last
+//! administrator, and from cutting off its brokers by accident.
 //!
-//! Both can be far consequences of a change. For example, the removal of a region takes its administrators, and the rules that they have
+//! These can be far consequences of a change. For example, the removal of a region takes its administrators, and the rules that they have
 //! made end with the last of them. So this module does not look at the change. It compares the bundle in force with those that are about to
 //! be signed.
 
@@ -23,6 +23,21 @@ pub enum Hazard {
     /// The tenant's rules would end, because only its administrators have them.
     #[error("this would leave '{0}' without an administrator, and end the rules that its administrators have made")]
     EndsRules(TenantId),
+    /// A newly confined region would take paths away. The text is that of a [`LostPaths`](glocal_core::mesh::reachability::LostPaths).
+    #[error("this would cut off {1}")]
+    CutsOff(TenantId, String),
+    /// A new site would have no path to its home, or a new home none to a site.
+    #[error("no path would lead from the site {site} of '{tenant}' to its home {home}{}", if *.is_confined { ", because a confined region relays nothing" } else { "" })]
+    LoneSite {
+        /// The tenant.
+        tenant: TenantId,
+        /// Broker of the site.
+        site: NodeId,
+        /// Broker of the home.
+        home: NodeId,
+        /// True if the edges alone would give a path.
+        is_confined: bool,
+    },
 }
 
 /// The hazards of a refused change. It has at least one.
@@ -43,6 +58,10 @@ pub struct Consent {
     pub open: Vec<TenantId>,
     /// Tenants that may lose their last administrator.
     pub no_administrator: Vec<TenantId>,
+    /// Tenants whose brokers may lose paths.
+    pub cut_off: Vec<TenantId>,
+    /// True for a revocation, a renewal or a repair. Lost paths must not delay these.
+    pub is_urgent: bool,
     /// True for a step that only completes a change which was checked at its start.
     pub is_complete: bool,
 }
@@ -61,6 +80,8 @@ impl Consent {
         let (accepted, tenant) = match hazard {
             Hazard::Opens(tenant) => (&self.open, tenant),
             Hazard::LastAdministrator(tenant) | Hazard::EndsRules(tenant) => (&self.no_administrator, tenant),
+            Hazard::CutsOff(..) | Hazard::LoneSite { .. } if self.is_urgent => return true,
+            Hazard::CutsOff(tenant, _) | Hazard::LoneSite { tenant, .. } => (&self.cut_off, tenant),
         };
         self.is_complete || accepted.contains(tenant)
     }

@@ -10,13 +10,9 @@ pub fn join<T: Display>(items: impl Iterator<Item = T>) -> String {
 }
 
 /// Joins the texts of the first items with commas, and counts the rest.
-pub fn some<T: Display>(mut items: impl Iterator<Item = T>) -> String {
+pub fn some<T: Display>(items: impl Iterator<Item = T>) -> String {
     const NAMED: usize = 5;
-    let named = join(items.by_ref().take(NAMED));
-    match items.count() {
-        0 => named,
-        rest => format!("{named} and {rest} more"),
-    }
+    glocal_core::text::first_few(items, NAMED)
 }
 
 /// Formats a TOML string. Most values have a checked grammar; hosts may need escapes.

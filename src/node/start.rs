@@ -257,7 +257,10 @@ pub(crate) fn policy(epoch: u64, tenants: Arc<Tenants>, config: &Config, bundle:
     for name in owned {
         tracing::warn!(%name, "broker_shared_destinations: '{name}' is not shared any more, because it has an owner now");
     }
-    Policy::new(epoch, tenants).naming(naming).sinks(config.broker_cross_tenant_sinks.clone())
+    Policy::new(epoch, tenants)
+        .in_region(config.node.region().clone())
+        .naming(naming)
+        .sinks(config.broker_cross_tenant_sinks.clone())
 }
 
 /// Creates the shared state and the driver of the control plane.

@@ -19,7 +19,7 @@ use glocal_fabric::{Plan, authorities};
 use serde_json::{Value, json};
 
 use self::drain::Drain;
-use crate::consent::ConsentArgs;
+use crate::consent::{ConsentArgs, CutOffArgs};
 use crate::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
 use crate::failure::with_hint;
 use crate::input::{agrees, is_interactive};
@@ -108,6 +108,8 @@ pub(super) struct TenantArgs {
     #[arg(long)]
     opaque: bool,
     #[command(flatten)]
+    cut_off: CutOffArgs,
+    #[command(flatten)]
     common: Common,
 }
 
@@ -174,7 +176,7 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
 }
 
 fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
-    let control = args.common.change.control()?;
+    let control = args.common.change.control()?.with(args.cut_off.consent());
     let own_ca = args.ca.as_deref().map(CaFile::read).transpose()?;
     control.installation.as_owner(|| {
         let changed = control.edit(|draft| {

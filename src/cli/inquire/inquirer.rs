@@ -61,6 +61,9 @@ impl Inquirer {
                     (false, _) if denied.code == Deny::SealedElsewhere.code() => {
                         "connect to one of its members, which the plan lists as its 'sealed_at'"
                     }
+                    (false, _) if denied.code == Deny::ConfinedTenant.code() => {
+                        "connect to a broker outside its sites, such as its home"
+                    }
                     (false, "SUPERUSER") => "check the tenant's name, and connect to a broker that serves it",
                     (false, _) => "only superusers may ask about another tenant",
                 };

@@ -137,6 +137,7 @@ impl Change<'_> {
             if after.confines_sites() && !before.confines_sites() {
                 desk.check_confinement(file.part.clone()).await?;
             }
+            super::paths::check(desk, self.options, (&before, &after), &self.consent).await?;
             cautions::warn_of_closing(desk, &before, &after).await;
             super::confinement::tell(desk, self.options, &before, &after).await;
         }

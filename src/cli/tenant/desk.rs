@@ -8,7 +8,7 @@ use glocal_core::access::bundle::{
 };
 use glocal_core::name::{Class, TenantId};
 use glocal_engine::inquiry::Question;
-use glocal_engine::inquiry::reach::Reach;
+use glocal_engine::inquiry::reach::{ConfinementEffects, Reach};
 use glocal_enroll::{Chain, Controller, EnrollError, api};
 use glocal_fabric::apply::now;
 use glocal_wire::bundle::{SignedRequest, decode_answer};
@@ -76,6 +76,12 @@ impl Desk {
     pub(super) async fn reach(&self) -> Option<api::Reach> {
         let Way::Port(controller) = &self.way else { return None };
         tokio::time::timeout(self.timeout, controller.get(&format!("{}?version=0", api::REACH))).await.ok()?.ok()
+    }
+
+    /// Returns the effects of `confine_sites`, if the controller can be asked.
+    pub(super) async fn confinement_effects(&self) -> Option<ConfinementEffects> {
+        let Way::Port(controller) = &self.way else { return None };
+        tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
     }
 
     /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces it.

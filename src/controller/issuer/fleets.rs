@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use glocal_core::access::bundle::{AgentRule, Section};
+use glocal_core::mesh::exposure::Exposure;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::ClientInfo;
 use glocal_fabric::words::some;
@@ -40,6 +41,12 @@ impl Issuer<'_> {
             }
         }
         Ok(warnings)
+    }
+
+    /// Returns a warning if the tenant has `confine_sites`, but the brokers in a client's region are not confined for it.
+    pub(super) fn exposure_warning(&self, tenant: &TenantId, place: &NodeId) -> Option<String> {
+        let section = self.bundle.section(tenant.as_str())?;
+        Exposure::of(self.bundle.head(), section, |broker| broker.region() == place.region()).warning()
     }
 
     /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart. An administrator is

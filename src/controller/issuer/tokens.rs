@@ -86,7 +86,11 @@ impl Issuer<'_> {
             expires = expires.min(self.end_of_rights(tenant, by));
         }
         let warnings = match &holder {
-            Holder::Agent(tenant, place) => self.fleet_warnings(tenant, place, &purpose.name)?,
+            Holder::Agent(tenant, place) => {
+                let mut warnings = self.fleet_warnings(tenant, place, &purpose.name)?;
+                warnings.extend(self.exposure_warning(tenant, place));
+                warnings
+            }
             Holder::Broker(_) => Vec::new(),
         };
         let secret = Secret(pki::random()?);

@@ -12,6 +12,7 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_core::usage::{By, Day};
 use glocal_enroll::api::{Extras, NewToken, Purpose, Reach};
 use glocal_fabric::plan::NodePlan;
+use glocal_node::ops::protocol::ConfinementEffects;
 use glocal_node::reload::answer_administrator;
 use glocal_node::trust::unix_now;
 use glocal_wire::bundle::encode_answer;
@@ -169,6 +170,17 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         Ok(reach)
     });
     Ok(json(&reach.await?))
+}
+
+/// Answers with the effects that `confine_sites` has, or would have, on the tenant's brokers.
+pub(super) async fn confinement(call: Call) -> Result<Response, Refusal> {
+    let id = Administrator::of(&call).await?.tenant;
+    let effects = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| {
+        let section = issuer.bundle.section(id.as_str());
+        let section = section.ok_or_else(|| Refusal::NotReady(format!("the controller's bundle lacks '{id}'")))?;
+        Ok(ConfinementEffects::of(issuer.bundle.head(), section))
+    });
+    Ok(json(&effects.await?))
 }
 
 /// Serves `glocal tenant`, also for tenants whose edges do not reach the controller.

@@ -251,8 +251,9 @@ fn a_removal_names_the_brokers_that_it_cuts_off() {
     let mut draft = turn.draft().unwrap();
     draft.remove_broker(&node("plant/b1")).unwrap();
     let warnings = turn.apply(Change { plan: Some(draft.text()), ..Change::default() }).unwrap().applied.warnings;
+    assert_eq!(warnings[0], "this change cuts off lab/b2 from hq/broker for 'acme'");
     assert!(
-        warnings.len() == 1 && warnings[0].starts_with("no path leads from lab/b2 to hq/broker for acme;"),
+        warnings.len() == 2 && warnings[1].starts_with("no path leads from lab/b2 to hq/broker for acme;"),
         "{warnings:?}"
     );
 }

@@ -49,7 +49,8 @@ fn a_site_waits_for_all_brokers_of_its_tenant_and_no_command_moves_or_drops_it()
     assert_refused(draft().seal(&acme, &[node("hq/broker"), node("lab/b2")]), "plant/b1 is the site 'plant'");
     assert_refused(draft().remove_site(&acme, &site("hall", "a/b").name), "its sites are: lab, plant");
     let edge = label("plant-b1--hq-broker");
-    assert_refused(fabric.edit(|draft| draft.remove_edge(&edge).unwrap()), "no path of edges");
+    // A removal only warns, although a site loses its path.
+    fabric.edit(|draft| draft.remove_edge(&edge).unwrap()).unwrap();
 
     let before = fabric.directory.applied().unwrap();
     for name in ["plant", "lab"] {

@@ -45,7 +45,7 @@ pub use administration::{
 };
 pub use admission::Connection;
 pub use checked::{Bundle, BundleState};
-pub use confinement::{Confinement, Region};
+pub use confinement::{Allowance, Confinement, Region};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{

@@ -13,6 +13,7 @@ use crate::access::bundle::Region;
 use crate::guard::{Guard, off};
 use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, MISSED_MS_MAX};
 use crate::mesh::edge::{Edge, EdgeKey};
+use crate::mesh::reachability::{Graph, Transit, search};
 use crate::name::{NodeId, REPLY_TOKEN, RawName};
 use crate::time::Time;
 
@@ -161,10 +162,20 @@ impl Routes {
         Self { hops, behind, incarnations, ..Self::default() }
     }
 
-    /// Adds the brokers that `own` would reach if all `edges` were up.
+    /// Adds the brokers that `own` would reach if all `edges` were up. The confined brokers must be set before.
     #[must_use]
     pub(crate) fn with_cuts<'e>(self, own: BrokerIndex, edges: impl Iterator<Item = PlannedEdge<'e>>) -> Self {
-        let cuts = Cuts::find(edges, |broker| broker == own || self.hop(broker).is_some());
+        let is_reached = |broker| broker == own || self.hop(broker).is_some();
+        let mut edges: Vec<_> = edges.collect();
+        if let Some(confined) = &self.confined {
+            // A path that confinement forbids is no outage.
+            let graph = Graph::new(edges.iter().map(|(_, ends)| *ends)).with_confined(confined.regions().clone());
+            let planned = graph.reachable_from(own);
+            let transit = graph.transit(own);
+            let leads_on = |from, to| planned.contains(&from) && !is_reached(to) && transit.allows(from, to);
+            edges.retain(|&(_, [a, b])| leads_on(a, b) || leads_on(b, a));
+        }
+        let cuts = Cuts::find(edges.into_iter(), is_reached);
         Self { cuts, ..self }
     }
 
@@ -239,6 +250,12 @@ impl Routes {
     #[must_use]
     pub fn is_missed(&self, broker: BrokerIndex) -> bool {
         self.missed.contains_key(&broker)
+    }
+
+    /// Returns true if `broker` has a next hop, or is [missed](Self::is_missed). New acknowledged messages are kept for it.
+    #[must_use]
+    pub fn is_routed_or_missed(&self, broker: BrokerIndex) -> bool {
+        self.hop(broker).is_some() || self.is_missed(broker)
     }
 
     /// Returns true if messages for the subscribers of the unreachable `broker` count as lost.
@@ -362,6 +379,10 @@ impl<'l> Adjacency<'l> {
     fn of(&self, broker: BrokerIndex) -> &[(BrokerIndex, &'l RouteEdge)] {
         self.0.get(broker.0 as usize).map_or(&[], Vec::as_slice)
     }
+
+    fn neighbours(&self, broker: BrokerIndex) -> impl Iterator<Item = BrokerIndex> {
+        self.of(broker).iter().map(|(to, _)| *to)
+    }
 }
 
 /// One of this node's edges, as the first step of a path.
@@ -385,6 +406,7 @@ struct Path {
 #[must_use]
 pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> Vec<Option<Hop>> {
     let adjacency = Adjacency::new(brokers, links);
+    let transit = confined.map(|confined| Transit::new(own, confined.regions(), |from| adjacency.neighbours(from)));
     let mut exits = Vec::new();
     for (to, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
@@ -407,7 +429,7 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
         }
         *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost });
         for (next, link) in adjacency.of(path.to) {
-            if *next != own && confined.is_none_or(|confined| confined.may_pass(own, path.to, *next)) {
+            if *next != own && transit.as_ref().is_none_or(|transit| transit.allows(path.to, *next)) {
                 paths.push(Reverse(Path { cost: path.cost.saturating_add(link.cost), exit: path.exit, to: *next }));
             }
         }
@@ -453,7 +475,7 @@ fn reach_from(
     confined: Option<&Confined>,
 ) -> Vec<bool> {
     reach(first, adjacency, |from, to| {
-        to != start && confined.is_none_or(|confined| confined.may_pass(start, from, to))
+        to != start && confined.is_none_or(|confined| confined.may_have_passed(start, from, to))
     })
 }
 
@@ -464,14 +486,9 @@ fn reach(
     may_step: impl Fn(BrokerIndex, BrokerIndex) -> bool,
 ) -> Vec<bool> {
     let mut seen = vec![false; adjacency.0.len()];
-    let mut stack = vec![from];
-    while let Some(broker) = stack.pop() {
-        match seen.get_mut(broker.0 as usize) {
-            Some(mark) if !*mark => *mark = true,
-            _ => continue,
-        }
-        stack.extend(adjacency.of(broker).iter().map(|(to, _)| *to).filter(|to| may_step(broker, *to)));
-    }
+    let may_step = &may_step;
+    let next = |broker| adjacency.neighbours(broker).filter(move |to| may_step(broker, *to));
+    search(from, next, |broker| seen.get_mut(broker.0 as usize).is_some_and(|mark| !std::mem::replace(mark, true)));
     seen
 }
 

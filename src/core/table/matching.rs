@@ -441,7 +441,7 @@ impl<'t> Search<'t> {
     /// class is acknowledged.
     fn is_wanted(&self, broker: BrokerIndex) -> bool {
         let routes = &self.table.routes;
-        routes.hop(broker).is_some() || (self.class.is_reliable() && routes.is_missed(broker))
+        if self.class.is_reliable() { routes.is_routed_or_missed(broker) } else { routes.hop(broker).is_some() }
     }
 
     /// Notes interest of an unreachable broker that is still remembered. Observers do not count.

@@ -34,7 +34,7 @@ pub(crate) fn is_granted(tenant: &Tenant, name: &str) -> bool {
 #[cold]
 pub(crate) fn broker(shared: &Shared, routes: &Routes, name: &str) -> Option<BrokerIndex> {
     let broker = shared.brokers().index(&AnswerName::parse(name)?.broker)?;
-    let is_known = routes.hop(broker).is_some() || routes.is_missed(broker) || routes.cuts().edge(broker).is_some();
+    let is_known = routes.is_routed_or_missed(broker) || routes.cuts().edge(broker).is_some();
     (broker != shared.own && is_known).then_some(broker)
 }
 

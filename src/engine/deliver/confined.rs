@@ -116,7 +116,7 @@ fn request_key(region: Region<'_>, reply: &str) -> String {
 fn may_publish(shared: &Shared, message: &Message<'_>) -> bool {
     let Ok(client) = message.sender.principal() else { return false };
     let policy = shared.policy();
-    let rule = match policy.authorize(client, Write(message.destination)) {
+    let rule = match policy.authorize_entered(client, Write(message.destination)) {
         Ok(permit) => permit.rule().clone(),
         // A mere relay of a sealed tenant gets these only after the rules have allowed the name.
         Err(Deny::SealedElsewhere | Deny::NoKey) => Rule::Own,

@@ -166,11 +166,6 @@ pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: B
     link.edge().may_send(tenant).then(|| FirstHop { edge: edge.key(), bridge: edge.bridge() })
 }
 
-/// Returns true if a new message of a reliable class is kept for a broker.
-pub(crate) fn takes_copies(routes: &Routes, broker: BrokerIndex) -> bool {
-    routes.hop(broker).is_some() || routes.is_missed(broker)
-}
-
 /// Acknowledges completed publishes to their sessions.
 fn acknowledge_publishes(finished: impl IntoIterator<Item = Finished<Waiting>>) {
     for Finished { to, targets } in finished {

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS, Section};
+use glocal_core::mesh::exposure::Exposure;
+use glocal_core::mesh::reachability::{Graph, blocked_by_confinement, brokers_of};
 use glocal_core::name::{Class, Label, NodeId};
 use glocal_core::tenant::Tenant;
 use serde::{Deserialize, Serialize};
@@ -40,10 +42,49 @@ pub struct Cut {
     pub edge: String,
     /// True if the edge is down, and false if it does not carry the tenant.
     pub is_down: bool,
+    /// True if the edge allows the tenant, but leads out of a confined region.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
     /// Explanation for people.
     pub text: String,
     /// Brokers of the tenant behind it.
     pub behind: Vec<String>,
+}
+
+/// Effects of `confine_sites` on a tenant's brokers, whether it is set or not. The texts are for people.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConfinementEffects {
+    /// True if the plan or the tenant's file has set it.
+    pub is_in_force: bool,
+    /// Paths that it takes away.
+    pub cut_off: Vec<String>,
+    /// Warning about the brokers that it leaves unconfined.
+    pub unconfined: Option<String>,
+    /// Note about the relays, which it cannot confine.
+    pub relays: Option<String>,
+}
+
+impl ConfinementEffects {
+    /// Returns the effects for a tenant in a bundle.
+    #[must_use]
+    pub fn of(head: &Head, section: &Section) -> Self {
+        let is_in_force = section.confines_sites();
+        let mut section = section.clone();
+        section.confine_sites();
+        let cut_off = blocked_by_confinement(head, &section).iter().map(ToString::to_string).collect();
+        let exposure = Exposure::of(head, &section, |_| true);
+        Self { is_in_force, cut_off, unconfined: exposure.warning(), relays: exposure.note() }
+    }
+}
+
+/// Reason why an edge leads no further.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    Down,
+    Confinement,
+    Configuration,
+    Plan,
 }
 
 /// Edges of the fabric with their state.
@@ -83,11 +124,15 @@ impl Reach {
         };
         let all = shared.tenants();
         let open = all.iter().filter(|tenant| !tenant.id().is_shared() && tenant.seal().check_write().is_ok());
-        let mut ranked: Vec<_> = open.map(|tenant| (std::cmp::Reverse(messages(tenant)), tenant.id())).collect();
+        // A confined broker refuses questions about the tenant, so it is only counted.
+        let (confining, open): (Vec<_>, Vec<_>) =
+            open.partition(|tenant| tenant.section().confined_region(shared.node.region()).is_some());
+        let mut ranked: Vec<_> =
+            open.into_iter().map(|tenant| (std::cmp::Reverse(messages(tenant)), tenant.id())).collect();
         ranked.sort_unstable();
         Self {
             tenants: ranked.iter().take(INQUIRY_TENANTS_MAX).map(|(_, id)| id.to_string()).collect(),
-            more_tenants: ranked.len().saturating_sub(INQUIRY_TENANTS_MAX),
+            more_tenants: ranked.len().saturating_sub(INQUIRY_TENANTS_MAX) + confining.len(),
             ..self
         }
     }
@@ -95,54 +140,74 @@ impl Reach {
 
 /// Returns the edges that keep a tenant from some of its brokers. Those that are down come first. Every such broker is named, but many
 /// edges share one entry.
-pub(super) fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
+#[must_use]
+pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     let section = tenant.section();
     let allowed: BTreeSet<&Label> = section.edges.iter().collect();
     let reached = reached(shared, tenant);
-    let islands = Islands::of(edges.head, &reached, &brokers_of(&section, &allowed, edges.head));
+    let islands = Islands::of(edges.head, &reached, &brokers_of(edges.head, &section));
+    let graph = Graph::of_tenant(edges.head, &section);
+    let transit = graph.transit(&shared.node);
 
     let mut found = Vec::new();
     for edge in &edges.head.edges {
-        let far = match (reached.contains(&edge.a), reached.contains(&edge.b)) {
-            (true, false) => &edge.b,
-            (false, true) => &edge.a,
+        let (near, far) = match (reached.contains(&edge.a), reached.contains(&edge.b)) {
+            (true, false) => (&edge.a, &edge.b),
+            (false, true) => (&edge.b, &edge.a),
             _ => continue,
+        };
+        let obstacle = if !allowed.contains(&edge.name) {
+            Obstacle::Plan
+        } else if !transit.allows(near, far) && section.confined_region(near.region()).is_some() {
+            Obstacle::Confinement
+        } else if edges.up.contains(edge.name.as_str()) {
+            Obstacle::Configuration
+        } else {
+            Obstacle::Down
         };
         let behind = islands.around(far);
         if !behind.is_empty() {
-            let is_down = allowed.contains(&edge.name) && !edges.up.contains(edge.name.as_str());
-            found.push((is_down, edge, behind));
+            found.push((obstacle, edge, near, behind));
         }
     }
-    found.sort_by_key(|(is_down, ..)| !is_down);
+    found.sort_by_key(|(obstacle, ..)| *obstacle);
 
     // An edge that was never meant for the tenant is not to blame while one of its own is down. An island stands for its brokers.
-    let explained: BTreeSet<_> =
-        found.iter().filter(|(is_down, ..)| *is_down).map(|(.., behind)| behind.first()).collect();
-    found.retain(|(_, edge, behind)| allowed.contains(&edge.name) || !explained.contains(&behind.first()));
+    let down = found.iter().filter(|(obstacle, ..)| *obstacle == Obstacle::Down);
+    let explained: BTreeSet<_> = down.map(|(.., behind)| behind.first()).collect();
+    found.retain(|(obstacle, .., behind)| *obstacle != Obstacle::Plan || !explained.contains(&behind.first()));
     let further = found.split_off(found.len().min(TRACE_LISTED_MAX - 2));
 
     let mut cuts = Vec::new();
-    for (is_down, edge, behind) in found {
-        let cause = if is_down {
-            "is down".to_owned()
-        } else if allowed.contains(&edge.name) {
-            format!("does not carry '{}', because the configuration of one end leaves it out", tenant.id())
-        } else {
-            format!("does not carry '{}', because the plan does not allow it there", tenant.id())
+    for (obstacle, edge, near, behind) in found {
+        let id = tenant.id();
+        let cause = match obstacle {
+            Obstacle::Down => "is down".to_owned(),
+            Obstacle::Confinement => {
+                format!("leads out of the region {}, which is confined for '{id}' and relays nothing", near.region())
+            }
+            Obstacle::Configuration => {
+                format!("does not carry '{id}', because the configuration of one end leaves it out")
+            }
+            Obstacle::Plan => format!("does not carry '{id}', because the plan does not allow it there"),
         };
-        let text = format!("the edge {} between {} and {} {cause}", edge.name, edge.a, edge.b);
-        let behind = behind.iter().map(ToString::to_string).collect();
-        cuts.push(Cut { edge: edge.name.to_string(), is_down, text, behind });
+        cuts.push(Cut {
+            edge: edge.name.to_string(),
+            is_down: obstacle == Obstacle::Down,
+            is_confined: obstacle == Obstacle::Confinement,
+            text: format!("the edge {} between {} and {} {cause}", edge.name, edge.a, edge.b),
+            behind: behind.iter().map(ToString::to_string).collect(),
+        });
     }
     for is_down in [true, false] {
-        let alike = further.iter().filter(|(is_other_down, ..)| *is_other_down == is_down);
-        let Some((_, first, _)) = alike.clone().next() else { continue };
+        let alike = further.iter().filter(|(obstacle, ..)| (*obstacle == Obstacle::Down) == is_down);
+        let Some((_, first, ..)) = alike.clone().next() else { continue };
         let state = if is_down { "that are down".to_owned() } else { format!("that do not carry '{}'", tenant.id()) };
         let text = format!("there are more edges {state}: {} in all, such as {}", alike.clone().count(), first.name);
+        let is_confined = alike.clone().all(|(obstacle, ..)| *obstacle == Obstacle::Confinement);
         let behind: BTreeSet<_> = alike.flat_map(|(.., behind)| behind.iter()).collect();
         let behind = behind.into_iter().map(ToString::to_string).collect();
-        cuts.push(Cut { edge: first.name.to_string(), is_down, text, behind });
+        cuts.push(Cut { edge: first.name.to_string(), is_down, is_confined, text, behind });
     }
     cuts
 }
@@ -155,18 +220,6 @@ fn reached(shared: &Shared, tenant: &Tenant) -> BTreeSet<NodeId> {
     reached.map(|(node, _)| node.clone()).collect()
 }
 
-/// Returns the brokers that may have sessions of a tenant.
-fn brokers_of<'h>(section: &Section, allowed: &BTreeSet<&Label>, head: &'h Head) -> BTreeSet<&'h NodeId> {
-    let regions: BTreeSet<&Label> = section.issuers.iter().flat_map(|issuer| &issuer.regions).collect();
-    let in_regions = head.nodes.iter().map(|entry| &entry.node).filter(|node| regions.contains(node.region()));
-    let excluded = section.excluded_brokers();
-    let in_regions = in_regions.filter(|node| !excluded.contains(*node));
-    let at_edges = head.edges.iter().filter(|edge| allowed.contains(&edge.name)).flat_map(|edge| [&edge.a, &edge.b]);
-    let sealing = section.sealing();
-    // Members of a sealed tenant may be behind a relay, which is then on their island.
-    in_regions.chain(at_edges).filter(|node| sealing.as_ref().is_none_or(|keys| keys.member(node).is_some())).collect()
-}
-
 /// Groups of brokers that are not reached, and that edges connect with each other.
 struct Islands<'h> {
     numbers: BTreeMap<&'h NodeId, usize>,
@@ -176,25 +229,18 @@ struct Islands<'h> {
 
 impl<'h> Islands<'h> {
     fn of(head: &'h Head, reached: &BTreeSet<NodeId>, wanted: &BTreeSet<&'h NodeId>) -> Self {
-        let mut neighbours: BTreeMap<&NodeId, Vec<&NodeId>> = BTreeMap::new();
-        for edge in head.edges.iter().filter(|edge| !reached.contains(&edge.a) && !reached.contains(&edge.b)) {
-            neighbours.entry(&edge.a).or_default().push(&edge.b);
-            neighbours.entry(&edge.b).or_default().push(&edge.a);
-        }
+        let beyond = head.edges.iter().filter(|edge| !reached.contains(&edge.a) && !reached.contains(&edge.b));
+        let graph = Graph::new(beyond.map(|edge| [&edge.a, &edge.b]));
 
         let mut islands = Self { numbers: BTreeMap::new(), wanted: Vec::new() };
-        for start in wanted.iter().filter(|node| !reached.contains(**node)) {
-            let mut found = Vec::new();
-            let mut stack = vec![*start];
-            while let Some(node) = stack.pop() {
-                if islands.numbers.contains_key(node) {
-                    continue;
-                }
-                islands.numbers.insert(node, islands.wanted.len());
-                found.extend(wanted.get(node));
-                stack.extend(neighbours.get(node).into_iter().flatten());
+        for &start in wanted {
+            if reached.contains(start) || islands.numbers.contains_key(start) {
+                continue;
             }
-            islands.wanted.push(found);
+            let island = graph.reachable_from(start);
+            let number = islands.wanted.len();
+            islands.numbers.extend(island.iter().map(|node| (*node, number)));
+            islands.wanted.push(island.intersection(wanted).copied().collect());
         }
         islands
     }

@@ -136,7 +136,8 @@ pub struct Onward {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stop {
-    /// `refused`, `revoked`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`, `no-home` or `lane-full`.
+    /// `refused`, `revoked`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`,
+    /// `confined`, `no-home` or `lane-full`.
     pub cause: String,
     /// Explanation for people.
     pub text: String,
@@ -357,9 +358,7 @@ impl Tracer<'_> {
         let table = self.tenant.table();
         let routes = table.routes();
         let known = names.iter().filter_map(|name| brokers.index(&NodeId::parse(name).ok()?));
-        known
-            .filter(|index| *index == self.shared.own || routes.hop(*index).is_some() || routes.is_missed(*index))
-            .collect()
+        known.filter(|index| *index == self.shared.own || routes.is_routed_or_missed(*index)).collect()
     }
 
     fn name(&self, broker: BrokerIndex) -> String {
@@ -427,7 +426,12 @@ impl Tracer<'_> {
             let shown: Vec<_> = cut.behind.iter().take(TRACE_LISTED_MAX).map(String::as_str).collect();
             let more = and_more(cut.behind.len());
             let text = format!("{}, so subscribers at {}{more} get nothing", cut.text, shown.join(", "));
-            step.stop(if cut.is_down { "edge-down" } else { "edge-tenant" }, text);
+            let cause = match (cut.is_down, cut.is_confined) {
+                (true, _) => "edge-down",
+                (false, true) => "confined",
+                (false, false) => "edge-tenant",
+            };
+            step.stop(cause, text);
         }
     }
 

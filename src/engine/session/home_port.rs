@@ -452,7 +452,7 @@ impl Port {
         let table = self.tenant.table();
         let routes = table.routes();
         // A broker that was lost a short time ago may return, so its answers are stored.
-        if routes.hop(to.origin).is_none() && !routes.is_missed(to.origin) {
+        if !routes.is_routed_or_missed(to.origin) {
             return Ok(Some(DropReason::NoRoute));
         }
         publish_to_broker(shared, &self.session, routes, TargetBroker::plain(to.origin), &message, now, batch)?;

@@ -136,7 +136,7 @@ impl Caller {
         let principal = Arc::new(principal.as_ref().clone().in_role(role_of(principal.tenant())));
         let text = format!("T.{}.*.{filter}", self.tenant.id());
         let Ok(filter) = Filter::qualify(principal.tenant(), text.as_bytes()) else { return false };
-        shared.policy().authorize(&principal, Read(filter)).is_ok_and(|permit| permit.rule().is_observer())
+        shared.policy().authorize_entered(&principal, Read(filter)).is_ok_and(|permit| permit.rule().is_observer())
     }
 
     /// Checks that the sender may read all stored messages that a filter matches.
@@ -154,7 +154,7 @@ impl Caller {
     /// The reason for refusing.
     pub fn check_write(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         let destination = Destination::of(self.tenant.id(), Class::Bulk, name);
-        shared.policy().authorize(self.sender.principal()?, Write(destination)).map(drop)
+        shared.policy().authorize_entered(self.sender.principal()?, Write(destination)).map(drop)
     }
 
     /// Checks that the author of a queued message may publish it now.
@@ -165,7 +165,7 @@ impl Caller {
         let author = Arc::new(author);
         let destination = Destination::of(self.tenant.id(), Class::Ctrl, RawName::parse(message.name.as_bytes())?);
         let policy = shared.policy();
-        let permit = policy.authorize(&author, Write(destination))?;
+        let permit = policy.authorize_entered(&author, Write(destination))?;
         // An author of another tenant has not chosen the reply subject: its own broker has made it for a call.
         if message.reply.is_empty() || author.tenant() != self.tenant.id() {
             return Ok(());

@@ -34,6 +34,7 @@ mod extensions;
 mod guarded;
 mod leaves;
 mod lifted;
+mod paths;
 mod removals;
 mod revoked;
 mod sealed;
@@ -204,8 +205,8 @@ impl Work<'_> {
         }
         self.agents(regions, root, &current.bundle)?;
         self.other_leaves(regions, &current.bundle)?;
-        self.guard(known, &current.bundle)?;
         let revocations = self.new_revocations(known.last(), &keys);
+        self.guard(known, &current.bundle, !revocations.is_empty())?;
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
         self.warn_of_extensions(known, &current.bundle);

@@ -2,9 +2,11 @@
 //! streams, or otherwise its first broker.
 //!
 //! A plan may split a tenant on purpose, so a gap is only a warning. Its repair never gives the tenant to a further broker.
+//! Only missing edges count here. A tenant's file can confine regions without the plan, so the apply checks that in the bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use glocal_core::mesh::reachability::Graph;
 use glocal_core::name::{NodeId, TenantId};
 
 use super::{EdgePlan, Plan, TenantPlan};
@@ -22,26 +24,24 @@ struct Gap<'p> {
     repair: [&'p NodeId; 2],
 }
 
-/// The edges that carry one tenant, as the neighbours of each broker.
-pub(super) type Neighbours<'p> = BTreeMap<&'p NodeId, Vec<&'p NodeId>>;
-
 impl Plan {
     /// Returns a warning with a repair for each group of brokers that has no path to the rest of a tenant.
     pub fn gap_warnings(&self) -> Vec<String> {
-        let mut graphs: BTreeMap<&TenantId, Neighbours<'_>> = BTreeMap::new();
+        let mut carrying: BTreeMap<&TenantId, Vec<[&NodeId; 2]>> = BTreeMap::new();
         let mut edges_at: BTreeMap<&NodeId, Vec<&EdgePlan>> = BTreeMap::new();
         for edge in &self.edges {
-            for (end, other) in [(&edge.dial, &edge.accept), (&edge.accept, &edge.dial)] {
+            let ends = [&edge.dial, &edge.accept];
+            for end in ends {
                 edges_at.entry(end).or_default().push(edge);
-                for tenant in &edge.tenants {
-                    graphs.entry(tenant).or_default().entry(end).or_default().push(other);
-                }
+            }
+            for tenant in &edge.tenants {
+                carrying.entry(tenant).or_default().push(ends);
             }
         }
         let mut gaps: BTreeMap<Gap<'_>, Vec<&TenantId>> = BTreeMap::new();
         for tenant in &self.tenants {
-            let neighbours = graphs.remove(&tenant.id).unwrap_or_default();
-            for gap in self.gaps_of(tenant, &neighbours, &edges_at) {
+            let graph = Graph::new(carrying.remove(&tenant.id).unwrap_or_default());
+            for gap in self.gaps_of(tenant, &graph, &edges_at) {
                 gaps.entry(gap).or_default().push(&tenant.id);
             }
         }
@@ -56,17 +56,17 @@ impl Plan {
     fn gaps_of<'p>(
         &'p self,
         tenant: &'p TenantPlan,
-        neighbours: &Neighbours<'p>,
+        graph: &Graph<&'p NodeId>,
         edges_at: &BTreeMap<&'p NodeId, Vec<&'p EdgePlan>>,
     ) -> Vec<Gap<'p>> {
         let local = self.nodes.iter().filter(|node| node.is_site_of(tenant) && tenant.is_open_at(&node.id));
         let mut in_order = tenant.home_brokers().iter().chain(local.map(|node| &node.id));
         let Some(centre) = in_order.next() else { return Vec::new() };
-        let connected = reachable(centre, neighbours);
+        let connected = graph.reachable_from(centre);
         let mut lost: BTreeSet<_> = in_order.filter(|site| !connected.contains(site)).collect();
         let mut gaps = Vec::new();
         while let Some(&first) = lost.first() {
-            let group = reachable(first, neighbours);
+            let group = graph.reachable_from(first);
             let mut edges = group.iter().filter_map(|broker| edges_at.get(broker)).flatten();
             let existing = edges.find(|edge| connected.contains(&edge.dial) || connected.contains(&edge.accept));
             let repair = existing.map_or([first, centre], |edge| [&edge.dial, &edge.accept]);
@@ -86,16 +86,4 @@ impl Plan {
         };
         format!("no path leads from {} to {centre} for {}; {repair}", some(sites.iter()), some(tenants.iter()))
     }
-}
-
-/// Returns the brokers to which a path leads from `start`, and `start` itself.
-pub(super) fn reachable<'p>(start: &'p NodeId, neighbours: &Neighbours<'p>) -> BTreeSet<&'p NodeId> {
-    let mut reached = BTreeSet::new();
-    let mut stack = vec![start];
-    while let Some(broker) = stack.pop() {
-        if reached.insert(broker) {
-            stack.extend(neighbours.get(broker).into_iter().flatten().copied());
-        }
-    }
-    reached
 }

@@ -1,13 +1,12 @@
 //! Parses and checks the tables `[[tenant.site]]` in a fabric's plan. A *site* is a further store for a tenant's streams, on one broker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use glocal_core::access::bundle::Site;
 use glocal_core::limits::SITES_MAX;
 use glocal_core::name::{NodeId, SiteName};
 use glocal_settings::{At, Reader};
 
-use super::gaps::{Neighbours, reachable};
 use super::names::{ReadName as _, node_name, site_name};
 use super::omitted::Quotas;
 use super::{NodePlan, Plan, TenantPlan};
@@ -61,26 +60,17 @@ pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Si
 
 /// Reports the brokers that cannot be sites. `named` has those of each tenant.
 pub(super) fn check_sites(plan: &Plan, named: &[Vec<At<'_, NodeId>>]) {
-    for (tenant, brokers) in plan.tenants.iter().zip(named).filter(|(_, brokers)| !brokers.is_empty()) {
-        let mut neighbours = Neighbours::new();
-        for edge in plan.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id)) {
-            neighbours.entry(&edge.dial).or_default().push(&edge.accept);
-            neighbours.entry(&edge.accept).or_default().push(&edge.dial);
-        }
-        // Each broker of a cell can become the active one.
-        let homes = tenant.home_brokers().iter();
-        let reached: BTreeMap<_, _> = homes.map(|home| (home, reachable(home, &neighbours))).collect();
+    for (tenant, brokers) in plan.tenants.iter().zip(named) {
         for at in brokers {
-            let unreached = reached.iter().find(|(_, from)| !from.contains(&at.value)).map(|(home, _)| *home);
-            for text in mistakes(plan, tenant, &at.value, unreached) {
+            for text in mistakes(plan, tenant, &at.value) {
                 at.report_reference(text);
             }
         }
     }
 }
 
-/// Returns the reasons why a broker cannot be a site. `unreached` is a broker of the home to which it has no path, if there is one.
-fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId, unreached: Option<&NodeId>) -> Vec<String> {
+/// Returns the reasons why a broker cannot be a site. The apply checks its path to the home, because only a new site needs one.
+fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId) -> Vec<String> {
     let id = &tenant.id;
     let Some(node) = plan.node(broker) else { return Vec::new() };
     if tenant.home_brokers().contains(broker) {
@@ -96,9 +86,6 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId, unreached: Option
     if !plan.serves(node, tenant) {
         let repair = edge_repair(plan, tenant, broker, tenant.home_brokers().first().unwrap_or(broker));
         mistakes.push(format!("broker '{broker}' does not serve tenant '{id}'; {repair}"));
-    } else if let Some(home) = unreached {
-        let repair = edge_repair(plan, tenant, broker, home);
-        mistakes.push(format!("no path of edges carries tenant '{id}' from '{broker}' to its home '{home}'; {repair}"));
     }
     if !tenant.is_open_at(broker) {
         mistakes

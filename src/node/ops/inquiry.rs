@@ -16,7 +16,7 @@ use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
-use glocal_engine::inquiry::reach::{Edges, Reach};
+use glocal_engine::inquiry::reach::{ConfinementEffects, Edges, Reach};
 use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
 use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
 use glocal_engine::inquiry::{Asker, OwnSite, Question};
@@ -47,9 +47,13 @@ pub(crate) async fn answer_operator(
             encode(&Job::free(context).end_stored(tenant, selection, "the operator".to_owned()).await?)
         }
         (Question::Trace(probe), Some(tenant)) => encode(&trace_as_operator(context, tenant, probe).await?),
+        (Question::Confinement, Some(tenant)) => encode(&Job::free(context).confinement(tenant).await?),
         (Question::Brokers, Some(tenant)) => encode(&Job::free(context).brokers(tenant, false).await?),
         (Question::Site, Some(tenant)) => encode(&own_site(context, tenant)),
-        (Question::EndStored(_) | Question::Trace(_) | Question::Brokers | Question::Site, None) => {
+        (
+            Question::EndStored(_) | Question::Trace(_) | Question::Brokers | Question::Site | Question::Confinement,
+            None,
+        ) => {
             return Err("this question needs a tenant".to_owned());
         }
     })
@@ -167,6 +171,11 @@ impl<'j> Job<'j> {
             if with_tenants { reach.with_tenants(&context.shared) } else { reach }
         })
         .await
+    }
+
+    async fn confinement(&self, tenant: &Arc<Tenant>) -> Result<ConfinementEffects, String> {
+        let tenant = Arc::clone(tenant);
+        self.run(move |context| ConfinementEffects::of(context.trust().bundle().head(), &tenant.section())).await
     }
 
     async fn trace(&self, tenant: &Arc<Tenant>, asker: Asker, probe: Probe) -> Result<Step, String> {

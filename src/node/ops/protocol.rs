@@ -19,6 +19,7 @@ mod tests;
 
 use std::net::SocketAddr;
 
+pub use glocal_engine::inquiry::reach::ConfinementEffects;
 use serde::{Deserialize, Serialize};
 
 pub use self::request::Request;

@@ -2,6 +2,7 @@
 //! one tenant contains no other tenants.
 
 mod edges;
+mod paths;
 mod routes;
 mod status;
 

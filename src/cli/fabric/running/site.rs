@@ -9,6 +9,7 @@ use glocal_fabric::plan::{TenantPlan, node_name, site_name};
 use serde_json::json;
 
 use super::Common;
+use crate::consent::CutOffArgs;
 use crate::control::tenant_id;
 use crate::sites::{describe, document, name_of};
 use crate::units;
@@ -44,11 +45,13 @@ pub(in crate::fabric) struct Args {
     #[arg(long, value_name = "COUNT")]
     consumers_max: Option<u32>,
     #[command(flatten)]
+    cut_off: CutOffArgs,
+    #[command(flatten)]
     common: Common,
 }
 
 pub(super) fn add(args: &Args) -> anyhow::Result<ExitCode> {
-    let control = args.common.change.control()?;
+    let control = args.common.change.control()?.with(args.cut_off.consent());
     control.installation.as_owner(|| {
         let changed = control.edit(|draft| {
             let id = tenant_id(draft.before(), &args.tenant)?;

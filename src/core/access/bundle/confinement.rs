@@ -1,20 +1,24 @@
 //! Limits a tenant's sites to the rights of their own clients, so that a stolen site harms only itself.
 //!
 //! A *confined region* is the region of such a site, unless the tenant's home is there, too. It is one principal, with all that the
-//! tenant's rules let any of its clients write and read. A thief picks the client's name, so `{agent}` stands for every name, and a deny
-//! rule for some names does not count.
+//! tenant's rules let any of its clients write and read. A thief picks the client's name, so `{agent}` stands for every name that the
+//! rule selects, and a deny rule for some names does not count.
 //!
 //! The plan confines by an extension. A tenant's file does so by a rule that gives no right, because the part that administrators change has
 //! no room for a further field. Earlier releases pass both on, and ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AgentRule, CONFINED_SITES, Extension, Filled, Fleet, Section, ruled};
+use super::{AgentRule, CONFINED_SITES, Extension, Fleet, Section, ruled};
 use crate::access::identity::Principal;
 use crate::deny::Deny;
 use crate::home::EVENT_PREFIX;
 use crate::mqtt::is_session_name;
 use crate::name::{ADVISORY_TOKEN, Label, NodeId, REPLY_TOKEN, RawFilter, RawName, SiteName, TenantId};
+
+mod allowance;
+
+pub use allowance::Allowance;
 
 /// Filter of the rule that confines. No client can read it.
 const MARK: &str = "$JS.FC.CONFINED";
@@ -81,6 +85,22 @@ impl Section {
         sites.filter(|(_, region)| homes.iter().all(|home| home.region() != *region))
     }
 
+    /// Returns the names of the confined regions.
+    #[must_use]
+    pub fn confined_regions(&self) -> BTreeSet<&Label> {
+        if self.sites.is_empty() || !self.confines_sites() {
+            return BTreeSet::new();
+        }
+        self.distant_sites().map(|(_, region)| region).collect()
+    }
+
+    /// Returns the permissions of a region if it is confined.
+    #[must_use]
+    pub fn confined_region(&self, name: &Label) -> Option<Region<'_>> {
+        let (_, name) = self.distant_sites().find(|(_, region)| *region == name)?;
+        self.confines_sites().then(|| Region::new(&self.tenant, name, &self.rules))
+    }
+
     /// Returns `None` if no region is confined.
     #[must_use]
     pub fn confinement(&self) -> Option<Confinement> {
@@ -103,7 +123,7 @@ impl Section {
     /// [`Deny::ConfinedRegion`].
     pub fn check_served_at(&self, broker: &NodeId, client: &Principal) -> Result<(), Deny> {
         let is_stranger = client.region() != Some(broker.region());
-        let is_confined = || self.distant_sites().any(|(_, region)| region == broker.region()) && self.confines_sites();
+        let is_confined = || self.confined_region(broker.region()).is_some();
         if is_stranger && is_confined() { Err(Deny::ConfinedRegion) } else { Ok(()) }
     }
 }
@@ -189,7 +209,7 @@ impl<'c> Region<'c> {
     /// Returns true if its clients may write a name that those of `other` may read.
     #[must_use]
     pub fn may_reach(self, other: Self) -> bool {
-        other.is_open(false) || other.filters(false).any(|read| self.may_serve(&read))
+        other.is_open(false) || other.allowed(false).filter_map(Allowance::widened).any(|read| self.may_serve(&read))
     }
 
     /// Returns true for `<region>/<agent>` of one of its clients.
@@ -210,21 +230,18 @@ impl<'c> Region<'c> {
         !self.applying(write).any(|rule| !rule.deny && rule.agent.is_none())
     }
 
-    /// Returns the filters that its allow rules give.
-    pub fn filters(self, write: bool) -> impl Iterator<Item = RawFilter> {
-        self.allowed(write).filter_map(|filled| RawFilter::parse(filled.to_string().as_bytes()).ok())
-    }
-
     fn permits(self, write: bool, name: RawName<'_>) -> bool {
         let Ok(name) = ruled(name) else { return false };
         let is_denied = self.applying(write).any(|rule| rule.deny && rule.agent.is_none() && rule.filter.matches(name));
         !is_denied && (self.is_open(write) || self.allowed(write).any(|allowed| allowed.matches(name)))
     }
 
+    /// Returns the subjects that its allow rules give.
+    ///
     /// Rules for reply subjects give a region nothing, because a reply crosses only as the answer to a request.
-    fn allowed(self, write: bool) -> impl Iterator<Item = Filled<'c>> {
+    pub fn allowed(self, write: bool) -> impl Iterator<Item = Allowance<'c>> {
         let gives = |rule: &&AgentRule| !rule.deny && !rule.is_for_replies();
-        self.applying(write).filter(gives).filter_map(move |rule| rule.filled_for_all(self.name))
+        self.applying(write).filter(gives).filter_map(move |rule| Allowance::of(rule, self.name))
     }
 
     fn applying(self, write: bool) -> impl Iterator<Item = &'c AgentRule> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
-use super::Bundle;
+use super::{Bundle, Section};
 use crate::limits::OTHER_BROKERS_MAX;
 use crate::name::{HostPort, NodeId};
 
@@ -33,7 +33,7 @@ impl Bundle {
     /// tenant's edges reach, nearest first. At most [`OTHER_BROKERS_MAX`] brokers are considered.
     ///
     /// Returns none if `here` is one of the tenant's sites, and never returns a site: a client that failed over would store its
-    /// messages elsewhere.
+    /// messages elsewhere. Other confined regions are skipped, because they would refuse the client, and relay nothing.
     pub fn addresses_elsewhere<'b>(
         &'b self,
         here: &'b NodeId,
@@ -46,13 +46,15 @@ impl Bundle {
         if is_site(here) {
             return Vec::new();
         }
+        let mut closed = section.map(Section::confined_regions).unwrap_or_default();
+        closed.remove(here.region());
         let mut seen = BTreeSet::from([here]);
         let mut queue = VecDeque::from([here]);
         let mut found = Vec::new();
         while let Some(node) = queue.pop_front() {
             for edge in self.edges_of(node).filter(|edge| self.edge_allows(&edge.name, tenant)) {
                 let other = if edge.a == *node { &edge.b } else { &edge.a };
-                if seen.len() <= OTHER_BROKERS_MAX && seen.insert(other) {
+                if seen.len() <= OTHER_BROKERS_MAX && !closed.contains(other.region()) && seen.insert(other) {
                     queue.push_back(other);
                     // A broker that only relays a sealed tenant refuses its clients.
                     if is_site(other) || section.is_some_and(|section| section.is_sealed_against(other)) {

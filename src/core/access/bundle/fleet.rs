@@ -17,7 +17,7 @@ use crate::access::identity::Principal;
 use crate::hash::fnv1a;
 use crate::name::{Label, RawFilter, RawName, is_special, split_token, tokens};
 
-const AGENT: &str = "{agent}";
+pub(super) const AGENT: &str = "{agent}";
 const REGION: &str = "{region}";
 
 /// Beginnings of the filter in the encoded form of a rule for a fleet, with and without a prefix. No client can use such names.
@@ -92,6 +92,14 @@ impl AgentRule {
     #[must_use]
     pub const fn ignores_region(&self) -> bool {
         self.fleet.has_agent && !self.fleet.has_region && self.region.is_none()
+    }
+
+    /// Returns the beginning of the names for which `{agent}` stands, which is empty if the rule selects all. Returns `None`
+    /// if the rule has no such placeholder, or selects a single name.
+    #[must_use]
+    pub fn agent_prefix(&self) -> Option<&str> {
+        let has_many = self.fleet.has_agent && (self.fleet.is_prefix || self.agent.is_none());
+        has_many.then(|| self.agent.as_ref().map_or("", Label::as_str))
     }
 
     /// Returns the agent as a plan writes it: a name, or a prefix and `*`.
@@ -218,7 +226,7 @@ impl<'r> Filled<'r> {
         self.skips_special && is_special(text)
     }
 
-    fn tokens(self) -> impl Iterator<Item = &'r str> {
+    pub(super) fn tokens(self) -> impl Iterator<Item = &'r str> {
         self.filter.tokens().map(move |token| self.fill(token))
     }
 

@@ -59,8 +59,14 @@ impl Confined {
         self.regions.get(&broker).is_some_and(|name| self.unrelated.contains(name))
     }
 
-    /// Returns true if a way that has begun at `start` may go on from one broker to the next.
-    pub(super) fn may_pass(&self, start: BrokerIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
+    /// Returns the region of each confined broker.
+    pub(super) const fn regions(&self) -> &BTreeMap<BrokerIndex, Label> {
+        &self.regions
+    }
+
+    /// Returns true if a hop can be part of a path between `start` and the origin of a message. This accepts more than
+    /// [`Transit`](crate::mesh::reachability::Transit), because any edge within a region may have been down at the time.
+    pub(super) fn may_have_passed(&self, start: BrokerIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
         let Some(region) = self.regions.get(&from) else { return true };
         [start, to].iter().any(|broker| self.regions.get(broker) == Some(region))
     }

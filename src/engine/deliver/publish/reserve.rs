@@ -16,7 +16,6 @@ use smallvec::SmallVec;
 use super::Publisher;
 use super::choose::{Sessions, TargetBroker};
 use crate::deliver::batch::Batch;
-use crate::deliver::reliable::takes_copies;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 
@@ -99,7 +98,7 @@ pub(super) fn in_windows(
 /// Such a broker's window empties only when its copies are given up, and the next waiting publish would then fill it again. So no
 /// publish waits for this window.
 pub(super) fn is_cut_off(chosen_with: &Routes, current: &Routes, broker: BrokerIndex) -> bool {
-    !takes_copies(current, broker) && takes_copies(chosen_with, broker)
+    !current.is_routed_or_missed(broker) && chosen_with.is_routed_or_missed(broker)
 }
 
 /// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep up.

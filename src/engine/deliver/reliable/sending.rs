@@ -9,7 +9,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 
 use super::retransmit::Retransmitter;
-use super::{acknowledge_publishes, flush_if_large, probe, takes_copies, way};
+use super::{acknowledge_publishes, flush_if_large, probe, way};
 use crate::deliver::forward::relay_to;
 use crate::limits::WORK_KEPT;
 use crate::message::TargetGroups;
@@ -90,7 +90,7 @@ impl Retransmitter<'_> {
             let publisher = queue.publisher();
             let has_turn = |message: &DeferredMessage| {
                 // The window of a broker that is cut off would open only when its copies are given up.
-                let awaited = message.wanted.iter().filter(|one| one.counts && takes_copies(&routes, one.broker));
+                let awaited = message.wanted.iter().filter(|one| one.counts && routes.is_routed_or_missed(one.broker));
                 let mut outgoing = flow.outgoing.lock();
                 outgoing.may_keep(message.bytes)
                     && outgoing.take_turn(publisher, awaited.map(|one| one.broker), message.bytes, self.now)

@@ -20,22 +20,7 @@ impl Work<'_> {
         }
         for section in next.sections() {
             self.warn_of_dates(section);
-            let had_key = known
-                .last()
-                .and_then(|last| last.section(section.tenant.as_str()))
-                .is_some_and(Section::confines_sites);
-            if section.confines_sites() && !had_key {
-                self.tell_of_confinement(section);
-            }
         }
-    }
-
-    fn tell_of_confinement(&mut self, section: &Section) {
-        let regions: Vec<_> = section.distant_sites().map(|(_, region)| region.clone()).collect();
-        let of_tenant = |line: String| format!("tenant {}: {line}", section.tenant);
-        self.notes.extend(crate::confinement::rights(section, &regions).into_iter().map(of_tenant));
-        let warnings = crate::confinement::warnings(section, &regions, &section.administrators.agents);
-        self.warnings.extend(warnings.into_iter().map(of_tenant));
     }
 
     fn warn_of_types(&mut self, last: &Bundle, next: &Bundle) {

@@ -57,12 +57,11 @@ fn all_mistakes_of_sites_are_reported_with_their_lines() {
         "p:15: tenant[0].site[2].name: site 'one' is declared twice",
         "p:19: tenant[0].site[3].broker: broker 'r/c' is already a site",
         "p:22: tenant[0].site[4].broker: unknown broker 'r/x'",
-        "p:25: tenant[0].site[5].broker: no path of edges carries tenant 't' from 'r/lone' to its home 'r/a'",
         "p:28: tenant[0].site[6].broker: broker 's/far' does not serve tenant 't'",
         "p:31: tenant[0].site[7].broker: broker 'r/db' is in a cell",
     ];
     let lines: Vec<_> = errors.lines().collect();
-    assert!(lines.len() == 8 && lines.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{errors}");
+    assert!(lines.len() == 7 && lines.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{errors}");
     for (keys, text) in [
         ("", "p:8: tenant[0].site[0]: a site needs a home"),
         ("home = 'off'", "a site needs a home"),
@@ -160,4 +159,11 @@ fn the_limits_of_retained_messages_reach_the_section_also_without_stored_session
 #[test]
 fn a_tenant_without_stores_switches_compression_off_too() {
     assert!(!fabric("compress = false").bundle("bundle/bundle.glocal").section("t").unwrap().compresses());
+}
+
+#[test]
+fn a_new_site_needs_a_path_to_its_home() {
+    let plan = with("home = 'r/a'", &[("lone", "r/lone")]).unwrap();
+    let refusal = fabric("home = 'r/a'").apply(&plan).unwrap_err().to_string();
+    assert_eq!(refusal, "no path would lead from the site r/lone of 't' to its home r/a");
 }

@@ -81,6 +81,7 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
             encode(&job.end_stored(tenant, selection, sender::value_of(&inquiry.sender)).await?)
         }
         Question::Site => encode(&own_site(context, tenant)),
+        Question::Confinement => encode(&job.confinement(tenant).await?),
         Question::Brokers => {
             // The names of other tenants must cross no edge.
             let is_local = inquiry.reply.origin == context.shared.own;

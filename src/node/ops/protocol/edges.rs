@@ -2,11 +2,25 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Brokers of a tenant behind an edge that does not carry it further.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Unreachable {
+    /// Id of the tenant.
+    pub tenant: String,
+    /// Names of the brokers.
+    pub brokers: Vec<String>,
+    /// Explanation for people.
+    pub cause: String,
+}
+
 /// Edges of one broker, and its unacknowledged messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Edges {
     /// Name of the broker.
     pub node: String,
+    /// Brokers to which a tenant has no path from here, although no edge is down.
+    #[serde(default)]
+    pub unreachable: Vec<Unreachable>,
     /// Its edges, sorted by name.
     pub edges: Vec<Edge>,
     /// Its messages of `ctrl` and `bulk` that are not acknowledged.

@@ -23,7 +23,8 @@ pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<
         context.edges.list().iter().map(|status| edge(context, status, &tenants, one, &known)).collect();
     edges.sort_by(|a, b| a.bridge.name.cmp(&b.bridge.name));
     let windows = tenants.iter().flat_map(|tenant| windows(context, tenant)).collect();
-    Edges { node: context.shared.node.to_string(), edges, windows }
+    let unreachable = super::paths::unreachable(context, &tenants, one.is_some(), &known);
+    Edges { node: context.shared.node.to_string(), unreachable, edges, windows }
 }
 
 fn edge(

@@ -66,6 +66,10 @@ fn a_region_has_the_rights_of_all_its_clients_and_no_others() {
         ("allow write > - boss", true, "orders.south.press.x", true),
         ("allow write logs.{agent} - boss", true, "logs.other", false),
         ("allow write logs.{agent} - press-*", true, "logs.press-1", true),
+        ("allow write logs.{agent} - press-*", true, "logs.pump-1", false),
+        ("allow write {agent}.> plant shelly*", true, "shelly1.status", true),
+        ("allow write {agent}.> plant shelly*", true, "orders.south.press.x", false),
+        ("allow read {agent}.> plant shelly*", false, "orders.south.press.x", false),
         ("allow write {agent}.> - -", true, "$JS.API.INFO", false),
         ("deny write readings.> - press", true, "readings.plant.press.x", true),
         ("deny write readings.> plant -", true, "readings.plant.press.x", false),
@@ -120,4 +124,14 @@ fn a_sender_is_of_the_region_by_its_tenant_and_its_region() {
         names.map(|name| confinement.of_site("plant").unwrap().has_sender(name)),
         [true, false, false, false, false]
     );
+}
+
+#[test]
+fn the_prefix_of_a_fleet_also_limits_the_filters_of_its_region() {
+    let fleet = ["allow write {agent}.> plant shelly*", "allow read {agent}.> plant shelly*"];
+    let section = section(&[&EXAMPLE[..], &fleet].concat());
+    let plant = section.confined_region(&label("plant")).unwrap();
+    let filters = ["shelly1.>", "*.status", "secrets.>"].map(filter);
+    assert_eq!(filters.each_ref().map(|filter| plant.may_write_some(filter)), [true, true, false]);
+    assert_eq!(filters.each_ref().map(|filter| plant.may_subscribe(filter)), [true, false, false]);
 }

@@ -1,6 +1,8 @@
 //! Gathers the state of a broker's own edges, and finds the brokers that the mesh has lost.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use glocal_core::mesh::reachability::Graph;
 
 use super::super::facts::{Mesh, Outage, OwnEdge};
 use super::View;
@@ -35,17 +37,7 @@ pub(in crate::ops) fn reachable<'e>(own: &'e str, edges: &'e [KnownEdge]) -> BTr
 }
 
 fn connected<'e>(own: &'e str, edges: impl Iterator<Item = &'e KnownEdge>) -> BTreeSet<&'e str> {
-    let mut neighbours: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for KnownEdge { ends: [one, other], .. } in edges {
-        neighbours.entry(one).or_default().push(other);
-        neighbours.entry(other).or_default().push(one);
-    }
-    let mut reached = BTreeSet::from([own]);
-    let mut next = vec![own];
-    while let Some(broker) = next.pop() {
-        next.extend(neighbours.remove(broker).into_iter().flatten().filter(|other| reached.insert(other)));
-    }
-    reached
+    Graph::new(edges.map(|edge| edge.ends.each_ref().map(String::as_str))).reachable_from(own)
 }
 
 fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {

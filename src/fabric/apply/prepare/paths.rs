@@ -1,0 +1,115 @@
+//! Compares a tenant's paths and confinement before and after an apply.
+//!
+//! A new site confines its whole region, and so can take paths away that the operator has not touched. That is a hazard.
+//! A path that ends with a removed edge or broker only causes a warning.
+
+use std::collections::BTreeSet;
+
+use glocal_core::access::bundle::{Head, Section, Site};
+use glocal_core::mesh::exposure::Exposure;
+use glocal_core::mesh::reachability::{Graph, LostPaths, blocked_by_confinement, brokers_of, lost_paths};
+use glocal_core::name::{Label, NodeId};
+
+use super::Work;
+use crate::confinement;
+use crate::safeguard::Hazard;
+
+/// A tenant's section, with the head of its bundle.
+#[derive(Clone, Copy)]
+pub(super) struct Placed<'b> {
+    pub(super) head: &'b Head,
+    pub(super) section: &'b Section,
+}
+
+impl<'b> Placed<'b> {
+    fn graph(self) -> Graph<&'b NodeId> {
+        Graph::of_tenant(self.head, self.section)
+    }
+
+    /// Returns the brokers of the home. Each broker of a cell can become the active one.
+    fn homes(self) -> &'b [NodeId] {
+        self.section.streams.as_ref().map_or(&[][..], |terms| terms.home.brokers())
+    }
+
+    fn sites(self) -> impl Iterator<Item = &'b NodeId> {
+        self.section.sites().iter().filter_map(Site::broker)
+    }
+
+    fn confined_regions(self) -> Vec<Label> {
+        self.section.confined_regions().into_iter().cloned().collect()
+    }
+
+    fn confinement_warnings(self) -> Vec<String> {
+        confinement::warnings(self.section, &self.confined_regions(), &self.section.administrators.agents)
+    }
+}
+
+impl Work<'_> {
+    /// Warns of lost paths and of the limits of confinement, and returns the hazards. A new tenant has no state `before`.
+    pub(super) fn check_paths(&mut self, before: Option<Placed<'_>>, after: Placed<'_>) -> Vec<Hazard> {
+        let (lost, side_effects) = before.map(|before| losses(before, after)).unwrap_or_default();
+        self.warnings.extend(lost.iter().map(|paths| format!("this change cuts off {paths}")));
+        for paths in blocked_by_confinement(after.head, after.section).iter().filter(|paths| !lost.contains(paths)) {
+            self.warnings.push(format!("confine_sites cuts off {paths}; add an edge to an unconfined broker"));
+        }
+        if after.section.confines_sites() {
+            self.tell_of_confinement(before.filter(|before| before.section.confines_sites()), after);
+        }
+        let hazard = |paths: &LostPaths| Hazard::CutsOff(after.section.tenant.clone(), paths.to_string());
+        side_effects.iter().map(hazard).chain(lone_sites(before, after)).collect()
+    }
+
+    /// Reports only what is new. There is no state `before` if this apply turns confinement on.
+    fn tell_of_confinement(&mut self, before: Option<Placed<'_>>, after: Placed<'_>) {
+        let of_tenant = |line: String| format!("tenant {}: {line}", after.section.tenant);
+        if before.is_none() {
+            self.notes.extend(confinement::rights(after.section, &after.confined_regions()).into_iter().map(of_tenant));
+        }
+        let known = before.map(Placed::confinement_warnings).unwrap_or_default();
+        let new = after.confinement_warnings().into_iter().filter(|line| !known.contains(line));
+        self.warnings.extend(new.map(of_tenant));
+
+        let known = before.map(|before| Exposure::of(before.head, before.section, |_| true));
+        let is_new = |broker: &NodeId| known.as_ref().is_none_or(|known| !known.contains(broker));
+        let exposure = Exposure::of(after.head, after.section, is_new);
+        self.warnings.extend(exposure.warning());
+        self.notes.extend(exposure.note());
+    }
+}
+
+/// Returns all lost paths, and those that newly confined regions take away.
+fn losses(before: Placed<'_>, after: Placed<'_>) -> (Vec<LostPaths>, Vec<LostPaths>) {
+    let old = before.graph();
+    let new = after.graph();
+    if old == new {
+        return Default::default();
+    }
+    let staying = &brokers_of(before.head, before.section) & &brokers_of(after.head, after.section);
+    let lost = lost_paths(after.section, &staying, &old, &new);
+    if lost.is_empty() {
+        return Default::default();
+    }
+    let with_old_confinement = new.clone().confining(&before.section.confined_regions());
+    let side_effects = lost_paths(after.section, &staying, &with_old_confinement, &new);
+    (lost, side_effects)
+}
+
+/// Returns a hazard for each site without a path to its home, if one of the two is new.
+fn lone_sites(before: Option<Placed<'_>>, after: Placed<'_>) -> Vec<Hazard> {
+    let mut hazards = Vec::new();
+    if after.section.sites().is_empty() {
+        return hazards;
+    }
+    let graph = after.graph();
+    for home in after.homes() {
+        let reached = graph.reachable_from(home);
+        let with_same_home = before.filter(|before| before.homes().contains(home));
+        let known: BTreeSet<_> = with_same_home.into_iter().flat_map(Placed::sites).collect();
+        for site in after.sites().filter(|site| !reached.contains(site) && !known.contains(site)) {
+            let is_confined = graph.clone().confining(&BTreeSet::new()).connects(home, site);
+            let tenant = after.section.tenant.clone();
+            hazards.push(Hazard::LoneSite { tenant, site: site.clone(), home: home.clone(), is_confined });
+        }
+    }
+    hazards
+}

@@ -1,0 +1,32 @@
+//! Lists the brokers to which tenants have no path from this one, for `glocal edges`.
+
+use std::sync::Arc;
+
+use glocal_core::tenant::Tenant;
+use glocal_engine::inquiry::reach::{Edges, cuts};
+
+use crate::context::Context;
+use crate::control_queue::KnownEdge;
+use crate::ops::protocol::edges::Unreachable;
+
+/// Returns the brokers behind confined regions. Plans often split tenants on purpose, so edges that lack the tenant count
+/// only if the user has named it.
+pub(super) fn unreachable(
+    context: &Context,
+    tenants: &[Arc<Tenant>],
+    is_named: bool,
+    known: &[KnownEdge],
+) -> Vec<Unreachable> {
+    let trust = context.trust();
+    let up = known.iter().filter(|edge| edge.cost.is_some()).map(|edge| edge.name.clone()).collect();
+    let edges = Edges { head: trust.bundle().head(), up: &up };
+    let mut found = Vec::new();
+    for tenant in tenants.iter().filter(|tenant| is_named || tenant.table().routes().confined().is_some()) {
+        for cut in cuts(&context.shared, tenant, edges) {
+            if cut.is_confined || (is_named && !cut.is_down) {
+                found.push(Unreachable { tenant: tenant.id().to_string(), brokers: cut.behind, cause: cut.text });
+            }
+        }
+    }
+    found
+}
