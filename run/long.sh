@@ -439,7 +439,7 @@ part_interference() {
 part_models() {
     require_machine openssl postgres pgbouncer || return 1
     GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers \
-        bundles_change tests::cell:: tests::sealed:: &&
+        bundles_change tests::cell:: tests::sealed:: tests::tiers:: &&
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
         cargo test --workspace --lib &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&

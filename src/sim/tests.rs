@@ -9,6 +9,7 @@ mod cuts;
 mod sealed;
 mod slow_paths;
 mod streams;
+mod tiers;
 
 /// Runs seeds. On a violation, panics with the seed and the command that replays it.
 fn hold(seeds: std::ops::Range<u64>) {
