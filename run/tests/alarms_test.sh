@@ -87,7 +87,7 @@ for _ in 1 2 3; do
 done
 check 'the site names the devices of both versions of MQTT' says "are refused.*'readings/ship/drill' come from ship/drill, ship/press" on ship status --check
 check 'the hub names topic and device' eventually 60 passes_with "^warning: ship/ship reports: All publishes .*'readings/ship/.*ship/press"
-check 'a file with only streams gets the warning' says 'no rule lets' apply '/^unlisted/d; /^confine/d; /^\[\[rule/,$d'
+check 'a file with only streams gets the warning' says 'no rule lets' apply '/^unlisted/d; /^confine/d; /^\[\[rule/Q'
 check 'a file with only rules gets it' says 'no rule lets' apply 's|readings/{|reading/{|; /^\[\[stream/,/^$/d; /^\[\[bucket/,/^$/d; /^# The client .reader/,/^bucket/d'
 must 'the typo is corrected' apply ''
 for device in press drill; do must "$device publishes" publish $device; done

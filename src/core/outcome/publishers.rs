@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::access::identity::Principal;
 use crate::deny::Deny;
 use crate::limits::{PROBLEM_RECENT_MS, RAW_BYTES_MAX, REFUSED_CLIENTS_MAX};
 use crate::time::Time;
@@ -52,13 +51,13 @@ struct Refusals {
 }
 
 impl FailingPublishers {
-    /// Records an acknowledged message that reached no stream and no subscriber.
-    pub fn note_unreceived(&self, client: &Principal, subject: &[u8], now: Time) {
+    /// Records an acknowledged message that reached no stream and no subscriber. `name` is called only for a new client.
+    pub fn note_unreceived(&self, hash: u64, name: impl FnOnce() -> String, subject: &[u8], now: Time) {
         let mut all = self.unreceived.lock();
-        if let Some(known) = all.get_mut(&client.owner_hash()) {
+        if let Some(known) = all.get_mut(&hash) {
             known.refresh(subject, now);
         } else if all.len() < REFUSED_CLIENTS_MAX {
-            all.insert(client.owner_hash(), FailingPublisher::new(client, subject, now));
+            all.insert(hash, FailingPublisher::new(name(), subject, now));
         }
     }
 
@@ -77,15 +76,22 @@ impl FailingPublishers {
         listed
     }
 
-    /// Records a refused publish, if the client has a name and its subject is the cause. Limits have problems of their own.
-    pub fn note_refused(&self, client: &Principal, subject: &[u8], reason: Deny, policy_epoch: u64, now: Time) {
+    /// Records a refused publish, if its subject is the cause. Limits have problems of their own.
+    pub fn note_refused(
+        &self,
+        hash: u64,
+        name: impl FnOnce() -> String,
+        subject: &[u8],
+        reason: Deny,
+        policy_epoch: u64,
+        now: Time,
+    ) {
         let is_by_rule = matches!(reason, Deny::NotInAllowList | Deny::DenyList);
         let is_by_name = matches!(reason, Deny::MalformedName | Deny::ReservedTopic);
         // Libraries try API requests that they can do without.
-        if !(is_by_rule || is_by_name) || client.named().is_none() || subject.starts_with(b"$JS.") {
+        if !(is_by_rule || is_by_name) || subject.starts_with(b"$JS.") {
             return;
         }
-        let hash = client.owner_hash();
         let mut all = self.refused.lock();
         match all.get_mut(&hash) {
             Some(known) if known.count > 0 => {
@@ -99,7 +105,7 @@ impl FailingPublishers {
                     return;
                 }
                 let working_until = if is_working { now.plus_millis(WORKING_MS) } else { now };
-                let example = FailingPublisher::new(client, subject, now);
+                let example = FailingPublisher::new(name(), subject, now);
                 all.insert(hash, Refusals { example, count: 1, working_until, policy_epoch });
                 self.runs.fetch_add(1, Ordering::Relaxed);
             }
@@ -135,8 +141,8 @@ impl FailingPublishers {
 }
 
 impl FailingPublisher {
-    fn new(client: &Principal, subject: &[u8], now: Time) -> Self {
-        Self { client: client.short_name(), subject: clipped(subject).into(), at: now }
+    fn new(client: String, subject: &[u8], now: Time) -> Self {
+        Self { client, subject: clipped(subject).into(), at: now }
     }
 
     fn refresh(&mut self, subject: &[u8], now: Time) {
@@ -161,32 +167,29 @@ fn clipped(subject: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::name::{Label, TenantId};
 
-    fn device(name: &str) -> Principal {
-        Principal::announced(TenantId::parse("acme").unwrap(), Label::parse("plant").ok(), Label::parse(name).ok())
-    }
+    const PRESS: u64 = 1;
+    const DRILL: u64 = 2;
 
     #[test]
     fn a_client_is_listed_only_while_none_of_its_publishes_is_accepted() {
         let publishers = FailingPublishers::default();
-        let press = device("press");
         let is_listed_after = |count, policy_epoch, millis| {
             let now = Time::from_millis(millis);
             for _ in 0..count {
-                publishers.note_refused(&press, b"a.b", Deny::NotInAllowList, policy_epoch, now);
+                publishers.note_refused(PRESS, String::new, b"a.b", Deny::NotInAllowList, policy_epoch, now);
             }
             !publishers.refused(now).is_empty()
         };
         let mut seen_runs = 0;
         assert!(!is_listed_after(2, 1, 0));
         assert!(is_listed_after(1, 1, 0));
-        publishers.note_accepted(device("drill").owner_hash(), &mut 0);
+        publishers.note_accepted(DRILL, &mut 0);
         assert!(is_listed_after(0, 1, 0));
-        publishers.note_accepted(press.owner_hash(), &mut seen_runs);
+        publishers.note_accepted(PRESS, &mut seen_runs);
         assert!(!is_listed_after(9, 1, 0), "some of its topics work");
         assert!(is_listed_after(1, 1, WORKING_MS));
-        publishers.note_accepted(press.owner_hash(), &mut seen_runs);
+        publishers.note_accepted(PRESS, &mut seen_runs);
         assert!(is_listed_after(3, 2, WORKING_MS), "new rules refuse all of them");
         assert!(!is_listed_after(0, 2, WORKING_MS + PROBLEM_RECENT_MS));
     }
@@ -194,11 +197,10 @@ mod tests {
     #[test]
     fn the_lists_are_limited_and_keep_their_examples() {
         let publishers = FailingPublishers::default();
-        for number in 0..=REFUSED_CLIENTS_MAX {
-            let client = device(&format!("press-{number}"));
+        for client in 0..=REFUSED_CLIENTS_MAX as u64 {
             for subject in [b"a", b"b", b"c"] {
-                publishers.note_unreceived(&client, subject, Time(0));
-                publishers.note_refused(&client, subject, Deny::DenyList, 1, Time(0));
+                publishers.note_unreceived(client, String::new, subject, Time(0));
+                publishers.note_refused(client, String::new, subject, Deny::DenyList, 1, Time(0));
             }
         }
         assert_eq!(publishers.refused(Time(0)).len(), REFUSED_CLIENTS_MAX);

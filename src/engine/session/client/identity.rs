@@ -56,8 +56,11 @@ impl Identity {
         let tenant = self.shared.tenants().ever(self.principal.tenant().as_str()).cloned();
         if let Some(tenant) = &tenant {
             tenant.counters().deny(access, reason);
-            if access == Access::Write {
-                tenant.lines().publishers.note_refused(&self.principal, name, reason, self.shared.policy_epoch(), now);
+            let client = &self.principal;
+            if access == Access::Write && client.named().is_some() {
+                let publishers = &tenant.lines().publishers;
+                let epoch = self.shared.policy_epoch();
+                publishers.note_refused(client.owner_hash(), || client.short_name(), name, reason, epoch, now);
             }
         }
         let line = DenyLine { access, destination: name, principal: &self.principal, reason };

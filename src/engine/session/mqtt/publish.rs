@@ -226,7 +226,8 @@ impl State {
         }
         let tenant = self.client.tenant();
         if tenant.section().store_at(&self.identity.shared.node).is_some_and(|store| store.site.is_some()) {
-            tenant.lines().publishers.note_unreceived(&self.identity.principal, message.name, now);
+            let client = &self.identity.principal;
+            tenant.lines().publishers.note_unreceived(client.owner_hash(), || client.short_name(), message.name, now);
         }
     }
 
