@@ -30,10 +30,11 @@ STEADY_RATE=400
 
 plan_with_free_ports "$REPO/mesh-configs/two-global/fabric.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
-# The brokers' own configuration does not narrow: the bundle alone decides. Each reads the bundle that it is handed.
+# Each broker reads the bundle that it is handed.
 mkdir -p "$MESH_DIR/handed"
 for node in $ONE $TWO $A $B; do
-    sed -i -e 's/^tenants = .*/tenants = ["*"]/' "$MESH_DIR/nodes/$node/node.toml"
+    # A later apply keeps an edited file, so the broker gets nothing new but the bundle.
+    say '# copied' >>"$MESH_DIR/nodes/$node/node.toml"
     cp "$MESH_DIR/nodes/$node/bundle.glocal" "$MESH_DIR/handed/$node.glocal"
 done
 

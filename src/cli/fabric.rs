@@ -371,6 +371,9 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
     for edge in &plan.edges {
         let tenants = join(edge.tenants.iter());
         out.line(&format!("  edge   {}  {} -> {} at {}: {tenants}", edge.name, edge.dial, edge.accept, edge.address))?;
+        for (broker, traffic) in edge.traffic_of_ends() {
+            out.line(&format!("         {broker} {traffic}"))?;
+        }
     }
     for tenant in &plan.tenants {
         let superuser = if plan.superusers.contains(&tenant.id) { ", superuser" } else { "" };

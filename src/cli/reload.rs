@@ -51,6 +51,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         [] => out.line("nothing changed"),
         changed => print_lines(out, changed.iter().cloned()),
     })?;
+    for line in &report.warnings {
+        complain("warning", line);
+    }
     for line in &report.refused {
         complain("error", line);
     }

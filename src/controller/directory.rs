@@ -19,6 +19,7 @@ mod revoke;
 pub(crate) mod served;
 pub(crate) mod starts;
 pub mod tokens;
+mod traffic;
 mod unheard;
 
 use std::fs::{File, OpenOptions};
@@ -93,6 +94,13 @@ pub enum ChangeError {
          if it has copied files and is upgraded, pass --upgraded"
     )]
     OldBroker(NodeId, &'static str),
+    /// These brokers would ignore the traffic settings of their edges.
+    #[error(
+        "the rates and metric of an edge need release 0.10.0, which these brokers have not reported: {}. Upgrade them; \
+         if they have copied files and are upgraded, pass --upgraded",
+        glocal_fabric::words::join(.0.iter())
+    )]
+    OldEnds(Vec<NodeId>),
     /// The new plan has another controller, or none.
     #[error("the controller must stay {0}; give this broker an enroll_port in the plan")]
     OtherController(NodeId),
@@ -365,6 +373,7 @@ impl Turn<'_> {
             let has_own_file = |node: &NodePlan| node.is_controller() || reports::may_have_joined(directory, node);
             applied.warnings.extend(configured::warnings(old, &plan, has_own_file));
         }
+        applied.warnings.extend(traffic::warning(directory, &plan));
         let amended = directory.path(AMENDED);
         if amended.exists() {
             glocal_files::remove(&amended).map_err(FileError::at(&amended))?;
@@ -408,6 +417,7 @@ impl Turn<'_> {
             gone.extend(removed::lacking(old, &plan));
             if !is_upgraded {
                 reports::check_extensions(directory, old, &plan)?;
+                traffic::check(directory, old, &plan)?;
             }
         }
         let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();

@@ -27,6 +27,7 @@ mod regions;
 mod removals;
 mod served;
 mod stores;
+mod traffic;
 
 /// Port that NATS clients expect.
 pub const NATS_PORT_DEFAULT: u16 = 4222;

@@ -11,6 +11,7 @@ mod rights;
 mod single_port;
 mod sites;
 mod stores;
+mod traffic;
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::name::{Label, NodeId, TenantId};

@@ -97,6 +97,10 @@ pub const EDGE_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const EDGE_LANE_BYTES_MIN: usize = 64 * 1024;
 /// Default limit for all lanes of one edge together, in bytes. It bounds the memory for any number of tenants.
 pub const EDGE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
+/// Lowest rate an edge may be shaped to, in bits per second: below it one packet outlasts a probe's deadline.
+pub const EDGE_RATE_BITS_MIN: u64 = 64_000;
+/// Highest rate an edge may be shaped to, in bits per second: no link is faster, and sums stay far from overflow.
+pub const EDGE_RATE_BITS_MAX: u64 = 1_000_000_000_000;
 /// Bytes that one class of a session's egress may queue before the rule of its class applies.
 pub const SESSION_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Least that each tenant may queue in one class for a session that observes all tenants, in bytes: a batch of small messages.

@@ -3,10 +3,12 @@
 mod decode;
 mod hex;
 mod quote;
+mod rate;
 
 pub use decode::{ByteOrder, DecodeError, Decoded, decode};
 pub use hex::{Hex, hex, parse_hex};
 pub use quote::{is_unprintable, printable, printable_json, printable_lines, shell_word};
+pub use rate::BitRate;
 
 /// Joins the first `count_max` items with commas, and counts the rest.
 pub fn first_few<T: std::fmt::Display>(mut items: impl Iterator<Item = T>, count_max: usize) -> String {

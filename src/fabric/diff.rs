@@ -201,6 +201,7 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
     let metered = |section: &Section| Vec::from_iter(section.metered_edges().map(str::to_owned));
     set(lines, &format!("{tenant}: metered edge"), &metered(before), &metered(after));
+    map(lines, &format!("{tenant}: traffic of"), &traffic(before), &traffic(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {
         let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
         let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));
@@ -236,6 +237,11 @@ pub fn grant_text(giver: &TenantId, grant: &Grant) -> String {
 fn revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after: &[Revocation]) {
     let texts = |revocations: &[Revocation]| revocations.iter().map(ToString::to_string).collect::<Vec<_>>();
     set(lines, what, &texts(before), &texts(after));
+}
+
+fn traffic(section: &Section) -> BTreeMap<String, String> {
+    let ends = section.edge_traffic().into_iter();
+    ends.map(|((edge, broker), traffic)| (format!("{broker} on edge {edge}"), traffic.to_string())).collect()
 }
 
 fn changed<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {

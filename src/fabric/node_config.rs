@@ -108,17 +108,16 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
     text
 }
 
+/// The table has neither the plan's tenants nor its rates. A copy here would keep a later bundle from widening them.
 fn push_edge(text: &mut String, node: &NodePlan, edge: &EdgePlan) {
     let dials = edge.dial == node.id;
     let peer = if dials { &edge.accept } else { &edge.dial };
-    let tenants: Vec<String> = edge.patterns.iter().map(|p| quoted(p)).collect();
     let comment = if dials { "" } else { "# The peer dials; this side accepts.\n" };
     let addresses = if dials { format!("addresses = [{}]\n", quoted(&edge.address)) } else { String::new() };
     let _ = write!(
         text,
-        "\n{comment}[[edges]]\nname = {}\npeer = {}\n{addresses}tenants = [{}]\n",
+        "\n{comment}[[edges]]\nname = {}\npeer = {}\n{addresses}tenants = [\"*\"]\n",
         quoted(edge.name.as_str()),
         quoted(&peer.to_string()),
-        tenants.join(", ")
     );
 }

@@ -37,6 +37,7 @@ mod shared_port;
 mod sites;
 mod splits;
 mod topology;
+mod traffic;
 mod values;
 
 pub use away::Away;
@@ -49,6 +50,7 @@ pub use omitted::Omitted;
 pub use part::{PartFile, parse_part, parse_tenant_file, render_part};
 pub use public::PublicAddresses;
 pub use purpose::{Purpose, Target};
+pub use traffic::{TrafficPlan, brokers_with_new_traffic};
 pub use values::{loopback, without_final_dot};
 
 /// Default validity of leaves, in days.
@@ -255,6 +257,8 @@ pub struct EdgePlan {
     pub tenants: Vec<TenantId>,
     /// True if its link is paid by the byte.
     pub is_metered: bool,
+    /// Rates and metric.
+    pub traffic: TrafficPlan,
 }
 
 /// A revocation of certificates of one tenant. For the operator, it applies to brokers.

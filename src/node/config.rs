@@ -149,6 +149,8 @@ pub struct Config {
     pub uses_edges_of_bundle: bool,
     /// Edges in the file that the bundle does not contain for this node; empty until the node has read a bundle.
     pub unknown_edges: Vec<EdgeConfig>,
+    /// Edges of this node in the bundle that the file's list omits; empty until the node has read a bundle.
+    pub disabled_edges: Vec<EdgeConfig>,
     /// Addresses that the controller has named for the edges that this node dials.
     pub fetched_addresses: BTreeMap<Label, HostPort>,
     /// Addresses of tunnels that the controller has named for these edges.

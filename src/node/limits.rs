@@ -29,10 +29,6 @@ pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 pub const BRIDGE_IDLE_MS_MAX: u64 = 30_000;
 /// Longest pause between two attempts to load a refused file, in milliseconds: a new certificate soon takes effect.
 pub const RELOAD_RETRY_MS_MAX: u64 = 10_000;
-/// Lowest rate an edge may be shaped to, in bits per second: below it one packet outlasts a probe's deadline.
-pub const CONFIG_RATE_BITS_MIN: u64 = 64_000;
-/// Highest rate an edge may be shaped to, in bits per second: no link is faster, and sums stay far from overflow.
-pub const CONFIG_RATE_BITS_MAX: u64 = 1_000_000_000_000;
 /// Time that the control task works before it publishes tables, answers and lets other tasks run, in microseconds.
 pub const CONTROL_ROUND_MICROS: u64 = 500;
 /// Maximum number of unfinished bridge handshakes on one node. Clients have a separate limit.

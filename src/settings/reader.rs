@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use glocal_core::time::UnixTime;
 
-use crate::units::{parse_duration_in, parse_size, parse_size_per_second, parse_time};
+use crate::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second, parse_time};
 use crate::{At, Entry, Findings, Location, Raw, RawValue, Wrong, join, shown, suggest};
 
 /// Largest number of keys that the message about an unknown key lists.
@@ -101,6 +101,15 @@ impl<'a> Reader<'a> {
         self.value(key)
             .inspect(At::warn_of_grouping)?
             .convert(&wanted, |value| Ok(value.quantity(&range, parse)?))
+            .map(|at| at.value)
+    }
+
+    /// Returns a rate in bits per second, from a number or a text such as `"1.5 Mbit/s"`.
+    pub fn bit_rate(&self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
+        let wanted = format!("a rate from {} to {} bits per second, such as \"2 Mbit/s\"", range.start(), range.end());
+        self.value(key)
+            .inspect(At::warn_of_grouping)?
+            .convert(&wanted, |value| Ok(value.quantity(&range, parse_bit_rate)?))
             .map(|at| at.value)
     }
 

@@ -76,7 +76,6 @@ async fn start(fabric: &Fabric) -> (Local, Local, Local) {
         let lines: Vec<_> = text
             .lines()
             .map(|line| match line {
-                line if line.starts_with("tenants = ") => "tenants = [\"*\"]",
                 line if line.starts_with("bundle = ") => "bundle = \"copy.glocal\"",
                 line if line.starts_with("#") => "",
                 line => line,

@@ -15,7 +15,7 @@ type Release = (u32, u32);
 const RELEASE_OF_FLEET_RULES: Release = (0, 7);
 
 /// Keys of the plan that are newer than the first controller, by the release that has added them.
-const NEWER_KEYS: [(Release, &[&str]); 4] = [
+const NEWER_KEYS: [(Release, &[&str]); 5] = [
     (
         (0, 6),
         &[
@@ -38,6 +38,7 @@ const NEWER_KEYS: [(Release, &[&str]); 4] = [
     ((0, 7), &["edge.metered", "grant.topic", "leaf_days_max", "mqtt", "rule.topic", "tenant.compress", "tenant.mqtt"]),
     ((0, 8), &["tenant.unlisted"]),
     ((0, 9), &["tenant.confine_sites"]),
+    ((0, 10), &["edge.accept_rate", "edge.dial_rate", "edge.metric", "edge.rate", "edge.tenant_rate"]),
 ];
 
 impl Control {

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use self::drain::Drain;
 use crate::consent::{ConsentArgs, CutOffArgs};
-use crate::control::{ChangeArgs, Control, advised, tenant_id, tenant_ids};
+use crate::control::{ChangeArgs, Control, advised, tenant_id};
 use crate::failure::with_hint;
 use crate::input::{agrees, is_interactive};
 use crate::output::{Out, complain, note};
@@ -28,6 +28,7 @@ use crate::{WithHint as _, sites, usage};
 
 pub(super) mod apply;
 mod drain;
+mod edge;
 mod last_usage;
 mod region;
 mod site;
@@ -52,24 +53,8 @@ Examples:
   glocal fabric add tenant gamma --ca gamma-ca.pem       its own CA issues its clients
   glocal fabric add tenant 'Delta Ltd' --opaque          brokers see only a random id")]
     Tenant(TenantArgs),
-    /// Adds an edge, or further tenants to the edge between two brokers.
-    #[command(after_help = "Examples:\n  glocal fabric add edge plant/b1 lab/b2 --tenants acme,beta")]
-    Edge {
-        /// Broker that dials.
-        #[arg(value_parser = node_name)]
-        dial: NodeId,
-        /// Broker that accepts. The other one must reach its UDP port.
-        #[arg(value_parser = node_name)]
-        accept: NodeId,
-        /// Tenants that may cross the edge.
-        #[arg(long, value_name = "TENANT", value_delimiter = ',', required = true, alias = "tenant")]
-        tenants: Vec<String>,
-        /// Its link is paid by the byte, so the edge is quiet while it is idle.
-        #[arg(long)]
-        metered: bool,
-        #[command(flatten)]
-        common: Common,
-    },
+    /// Adds an edge. For an existing one, adds tenants or changes its rates.
+    Edge(edge::Args),
     /// Lets a further broker store streams of a tenant, also while it is cut off; or changes the quotas of such a site.
     Site(site::Args),
     /// Adds a broker and prints its token, as 'glocal token create --broker' does.
@@ -150,28 +135,7 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
         Add::Tenant(args) => add_tenant(&args),
         Add::Site(args) => site::add(&args),
         Add::Broker { name, broker, common } => crate::token::add_broker(&name, &broker, &common.change, common.json),
-        Add::Edge { dial, accept, tenants, metered, common } => {
-            let control = common.change.control()?;
-            control.installation.as_owner(|| {
-                let changed = control.edit(|draft| {
-                    draft.add_edge(&dial, &accept, &tenant_ids(draft.before(), &tenants)?)?;
-                    if metered {
-                        draft.meter_edge(&dial, &accept);
-                    }
-                    Ok(())
-                })?;
-                let edge = changed.plan.edges_of(&dial).find(|edge| edge.dial == accept || edge.accept == accept);
-                let edge = edge.context("the plan lacks the new edge")?;
-                let done = format!(
-                    "edge {}: {} dials {} for {}",
-                    edge.name,
-                    edge.dial,
-                    edge.address,
-                    join(edge.tenants.iter())
-                );
-                control.conclude(&changed, &[done], json!({"edge": edge.name.as_str()}), common.json)
-            })
-        }
+        Add::Edge(args) => edge::add(&args),
     }
 }
 

@@ -80,6 +80,7 @@ fn print_bundle(out: &mut Out, bundle: &Bundle, signature: &str, state: &str) ->
         let tenants = join(carried(bundle, &edge.name));
         format!("  {}  {} <-> {}: {tenants}", edge.name, edge.a, edge.b)
     }))?;
+    out.lines(bundle.edge_traffic().iter().map(|((edge, broker), traffic)| format!("  {edge}: {broker} {traffic}")))?;
     out.line("\ntenants")?;
     out.lines(bundle.sections().flat_map(|s| tenant_lines(s, bundle.is_superuser(s.tenant.as_str()))))
 }
@@ -229,6 +230,20 @@ fn ca_document(ca: &Certificate) -> Value {
     })
 }
 
+fn traffic_documents(section: &Section) -> Vec<Value> {
+    let mut documents = Vec::new();
+    for ((edge, broker), traffic) in section.edge_traffic() {
+        documents.push(json!({
+            "edge": edge.as_str(),
+            "broker": broker.to_string(),
+            "rate_bits_per_s": traffic.rate_bits_per_s,
+            "tenant_rate_bits_per_s": traffic.tenant_rate_bits_per_s,
+            "metric": traffic.metric,
+        }));
+    }
+    documents
+}
+
 fn site_document(site: &Site) -> Value {
     let mut document = sites::document(site);
     if let Some(fields) = document.as_object_mut() {
@@ -268,6 +283,7 @@ fn section_document(section: &Section) -> Value {
         "own_cas": own_ca::certificates(section).iter().map(ca_document).collect::<Vec<_>>(),
         "extensions": extensions,
         "metered_edges": Vec::from_iter(section.metered_edges()),
+        "edge_traffic": traffic_documents(section),
         "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
         "compress": section.compresses(),
         "confine_sites": section.confines_sites(),

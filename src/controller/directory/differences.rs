@@ -90,7 +90,7 @@ fn is_in_bundle(title: &str, key: &str) -> bool {
     match title.split(' ').next().unwrap_or_default() {
         "" => ["fabric", "grace_period", "max_payload", "resigner", "superusers", "mqtt"].contains(&key),
         "node" => ["grace_period", "tenants"].contains(&key),
-        "edge" => ["tenants", "metered"].contains(&key),
+        "edge" => ["tenants", "metered", "rate", "dial_rate", "accept_rate", "tenant_rate", "metric"].contains(&key),
         "tenant" => key != "name",
         _ => true,
     }

@@ -234,7 +234,7 @@ fn unable_guard<'p>(
 }
 
 /// Returns true if a broker knows a type of extension. One that has not joined yet holds no section. With an old release, it cannot start.
-fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
+pub(super) fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
     report.map_or(node.join, |report| report.extensions.contains(&kind))
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::access::bundle::{Bundle, EdgeEntry, Head, NodeEntry, Section, TenantAnswer};
+use glocal_core::access::bundle::{Bundle, EdgeEntry, Head, NodeEntry, Section, TenantAnswer, TrafficByEnd};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::plan::{NodeRole, render_part};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
@@ -47,8 +47,9 @@ impl Draft {
         for name in signed.head().edges.iter().map(|entry| &entry.name).filter(is_gone) {
             self.remove("edge", "name", name.as_str());
         }
+        let traffic = newest.edge_traffic();
         for entry in &newest.head().edges {
-            self.recover_edge(entry, newest, &mut recovered);
+            self.recover_edge(entry, newest, &traffic, &mut recovered);
         }
         self.recover_grace_periods(signed, newest);
         recovered
@@ -176,7 +177,7 @@ impl Draft {
         }
     }
 
-    fn recover_edge(&mut self, entry: &EdgeEntry, newest: &Bundle, recovered: &mut Recovered) {
+    fn recover_edge(&mut self, entry: &EdgeEntry, newest: &Bundle, traffic: &TrafficByEnd, recovered: &mut Recovered) {
         let name = &entry.name;
         let planned = self.before.edges.iter().find(|edge| edge.name == *name).cloned();
         let planned =
@@ -192,6 +193,10 @@ impl Draft {
         let carried = self.tenants_with(newest, |section| section.edges.contains(name), was_carried);
         if planned.as_ref().is_none_or(|edge| BTreeSet::from_iter(edge.tenants.clone()) != carried) {
             self.set_in("edge", name.as_str(), "tenants", texts(&carried));
+        }
+        // Only the sections of the edge's tenants have its settings, and they may not have arrived.
+        if newest.sections().any(|section| section.edges.contains(name)) {
+            self.recover_traffic(name, planned.as_ref().map(|edge| edge.traffic).unwrap_or_default(), traffic);
         }
         let is_metered = newest.is_metered(name);
         if is_metered != planned.is_some_and(|edge| edge.is_metered) && !carried.is_empty() {

@@ -38,6 +38,7 @@ mod streams;
 mod successors;
 mod tenant_changes;
 mod terms;
+mod traffic;
 mod versions;
 
 pub use administration::{
@@ -49,8 +50,8 @@ pub use confinement::{Allowance, Confinement, Region};
 pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
-    CELL, CONFINED_SITES, EXCLUDED_BROKERS, Extension, FLEETS, GRACE_PERIODS, KNOWN_EXTENSIONS, LINEAGE_BYTES, OWN_CAS,
-    PAUSED_SITES, SEALED, SITES, SUCCESSORS,
+    CELL, CONFINED_SITES, EDGE_TRAFFIC, EXCLUDED_BROKERS, Extension, FLEETS, GRACE_PERIODS, KNOWN_EXTENSIONS,
+    LINEAGE_BYTES, OWN_CAS, PAUSED_SITES, SEALED, SITES, SUCCESSORS,
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use grace::GracePeriods;
@@ -66,6 +67,7 @@ pub use sites::{Site, Store};
 pub use streams::StreamTerms;
 pub use tenant_changes::{Restored, TenantChanges};
 pub use terms::EdgeTerms;
+pub use traffic::{EdgeTraffic, TrafficByEnd};
 pub use versions::{is_operator_version, operator_version};
 
 /// SHA-256 of one section's bytes.

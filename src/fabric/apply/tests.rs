@@ -542,7 +542,7 @@ fn configurations_have_the_edges_of_their_side() {
     let edges = value["edges"].as_array().unwrap();
     assert_eq!(edges.len(), 2);
     assert!(edges.iter().all(|e| e.get("addresses").is_none()), "the global only accepts");
-    assert_eq!(edges[1]["tenants"][0].as_str(), Some("tenantA"));
+    assert_eq!(edges[1]["tenants"][0].as_str(), Some("*"), "only the bundle names the tenants");
 }
 
 /// The example configurations match the plans beside them, except for paths.

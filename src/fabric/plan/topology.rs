@@ -15,7 +15,7 @@ use super::homes::read_store;
 use super::names::{ReadName as _, label_name, node_name};
 use super::public::{check_addresses, read_addresses};
 use super::shared_port::TUNNEL_SCHEME;
-use super::{EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, TenantPlan};
+use super::{EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, TenantPlan, TrafficPlan};
 use crate::plan::values::{distinct, each, is_new, listed, word};
 use crate::plan::values::{known_node, loopback, matching, without_final_dot};
 
@@ -204,6 +204,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
         if is_metered && patterns.is_empty() {
             table.at.report_key("metered", "needs a tenant on the edge, because the tenants' rules tell the brokers");
         }
+        let traffic = TrafficPlan::read(table);
         let dial = dial?;
         let accept = accept?;
         if dial.id == accept.id {
@@ -231,6 +232,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             patterns: patterns.into_iter().map(|t| t.value).collect(),
             tenants: carried,
             is_metered,
+            traffic,
         })
     })
 }

@@ -445,6 +445,7 @@ fn assemble(
         edges: edges?,
         uses_edges_of_bundle: table.given("edges").is_none(),
         unknown_edges: Vec::new(),
+        disabled_edges: Vec::new(),
         fetched_addresses: std::collections::BTreeMap::new(),
         fetched_tunnels: std::collections::BTreeMap::new(),
     })

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::access::pem::looks_like_key;
 use glocal_core::access::sink::Sink;
+use glocal_core::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use glocal_core::name::{Label, NodeId, TenantId, check_host};
 use glocal_settings::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
 use glocal_settings::{At, RawValue, Wrong, shown, suggest};
@@ -13,7 +14,6 @@ use super::glob::TenantGlob;
 use super::schema::{Key, Kind};
 use super::table::Value;
 use super::value::{EdgeAddress, Secret, SecretSource, proxy, shared_name};
-use crate::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
 
 /// Maximum number of entries in one list of a configuration, such as an edge's addresses: no sane file has more.
 const CONFIG_LIST_MAX: usize = 100_000;
@@ -49,7 +49,7 @@ fn scalar(kind: &Kind, raw: &RawValue, directory: &Path) -> Result<Value, Wrong>
         Kind::Duration { unit, max } => {
             Ok(Value::Integer(raw.quantity(&(0..=*max), |text| parse_duration_in(text, *unit))?))
         }
-        Kind::Rate => Ok(Value::Integer(raw.quantity(&(CONFIG_RATE_BITS_MIN..=CONFIG_RATE_BITS_MAX), parse_bit_rate)?)),
+        Kind::Rate => Ok(Value::Integer(raw.quantity(&(EDGE_RATE_BITS_MIN..=EDGE_RATE_BITS_MAX), parse_bit_rate)?)),
         _ => textual(kind, text(raw)?, directory),
     }
 }

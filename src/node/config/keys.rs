@@ -496,7 +496,8 @@ pub const KEYS: &[Key] = &[
         Presence::Absent("the broker's edges in the bundle"),
         "Edges of this broker to other brokers, one `[[edges]]` table for each. They can only be given in a TOML file. \
          Without them, the broker uses all its edges of the bundle, with all tenants that the bundle allows: it \
-         accepts their bridges, and dials `global_controller_host` if it is set. `edges = []` means no edges.",
+         accepts their bridges, and dials `global_controller_host` if it is set. `edges = []` means no edges. \
+         A list disables the edges that it omits, so set rates [in the plan](EDGES.md).",
     ),
 ];
 
@@ -537,20 +538,23 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         Presence::Absent("no shaping"),
         "Maximum rate at which this broker sends on the edge, such as `100 Mbit/s`, or a number of bits per second. \
          Choose a rate two per cent below the capacity of the link. Messages then wait in the broker, which shares \
-         the link fairly, and not in the queues of the network.",
+         the link fairly, and not in the queues of the network. \
+         If the plan also sets a rate, the lower one applies.",
     ),
     Key::new(
         "tenant_rate",
         Kind::Rate,
         Presence::Absent("no cap"),
         "Maximum rate of each tenant on the edge, even if the edge is otherwise idle. It can lower `edge_bytes_per_s` \
-         of the tenant in the plan, but not raise it.",
+         of the tenant in the plan, but not raise it. \
+         The same holds for the edge's `tenant_rate` in the plan.",
     ),
     Key::new(
         "metric",
         Kind::Integer { min: 0, max: u32::MAX as u64 },
         Presence::Default("0"),
-        "Number that is added to the measured cost of the edge. Routes prefer edges with a lower cost.",
+        "Number that is added to the measured cost of the edge. Routes prefer edges with a lower cost. \
+         If the plan also sets a metric, the higher one applies.",
     ),
     Key::new(
         "lane_bytes",

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use glocal_core::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use glocal_core::listener::Listener;
-
-use crate::limits::{CONFIG_RATE_BITS_MAX, CONFIG_RATE_BITS_MIN};
 
 /// Meaning of an absent key.
 #[derive(Clone, Copy, Debug)]
@@ -197,7 +196,7 @@ impl Kind {
             Self::Proxy => "a URL such as http://proxy.example:3128".to_owned(),
             Self::Addresses => "a list of host:port or tcp://host:port".to_owned(),
             Self::Rate => format!(
-                "a rate such as \"100 Mbit/s\", from {CONFIG_RATE_BITS_MIN} to {CONFIG_RATE_BITS_MAX} bits per second"
+                "a rate such as \"100 Mbit/s\", from {EDGE_RATE_BITS_MIN} to {EDGE_RATE_BITS_MAX} bits per second"
             ),
             Self::Path => "a path".to_owned(),
             Self::SecretPem { .. } => "a path or PEM text".to_owned(),

@@ -26,6 +26,9 @@ pub struct Report {
     outdated: Vec<String>,
     /// Changed configuration keys that need a restart. If there are any, no other change of the configuration is applied.
     pub restart: Vec<String>,
+    /// Warnings about the edges of the configuration in force.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Report {
@@ -79,6 +82,8 @@ impl Reloader {
         self.pending.set_restart(&report.restart);
         report.refused.append(&mut report.outdated);
         report.bundle = context.shared.bundle();
+        let remarks = start::remarks(&context.config());
+        report.warnings = remarks.iter().filter(|note| note.warning).map(|note| note.what.to_string()).collect();
         for line in &report.changed {
             tracing::info!("reloaded: {line}");
         }

@@ -1,6 +1,6 @@
 //! Completes the configured *edges*, this broker's links to other brokers, from the bundle.
 
-use glocal_core::access::bundle::{Bundle, EdgeEntry};
+use glocal_core::access::bundle::{Bundle, EdgeEntry, EdgeTraffic};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
 use glocal_core::name::{Label, NodeId};
 
@@ -29,7 +29,28 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
         ..edge.clone()
     };
     config.edges = config.edges.iter().map(complete).collect();
+
+    let omitted = bundle.edges_of(&own).filter(|edge| config.edges.iter().all(|listed| listed.name != edge.name));
+    config.disabled_edges = omitted.map(|edge| edge_of_bundle(edge.name.clone(), peer(edge))).collect();
+
+    let traffic = bundle.edge_traffic();
+    for edge in &mut config.edges {
+        if let Some(planned) = traffic.get(&(edge.name.clone(), own.clone())) {
+            add_planned_traffic(edge, *planned);
+        }
+    }
     config
+}
+
+fn add_planned_traffic(edge: &mut EdgeConfig, planned: EdgeTraffic) {
+    let traffic = planned.stricter(EdgeTraffic {
+        rate_bits_per_s: edge.rate_bits_per_second,
+        tenant_rate_bits_per_s: edge.tenant_rate_bits_per_second,
+        metric: edge.metric,
+    });
+    edge.rate_bits_per_second = traffic.rate_bits_per_s;
+    edge.tenant_rate_bits_per_second = traffic.tenant_rate_bits_per_s;
+    edge.metric = traffic.metric;
 }
 
 fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
@@ -62,9 +83,16 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
         note(true, edge.line, "edges", message)
     });
     let mut notes: Vec<Note> = unknown.collect();
+    if !config.disabled_edges.is_empty() {
+        let message = format!(
+            "the list disables the edges that it omits: {}. Add an [[edges]] table for each, or remove the list and set \
+             rates in the plan",
+            names(&config.disabled_edges)
+        );
+        notes.push(note(true, config.edges.first().map_or(0, |edge| edge.line), "edges", message));
+    }
     if config.uses_edges_of_bundle && !config.edges.is_empty() {
-        let names = config.edges.iter().map(|edge| format!("'{}' with peer {}", edge.name, edge.peer));
-        let names = names.collect::<Vec<_>>().join(", ");
+        let names = names(&config.edges);
         let dialled = match &config.uplink {
             Some(address) => format!("this broker accepts them and dials {address}"),
             None if config.edges.iter().any(EdgeConfig::has_address) => {
@@ -87,6 +115,11 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
         }
     }
     notes
+}
+
+fn names(edges: &[EdgeConfig]) -> String {
+    let names: Vec<_> = edges.iter().map(|edge| format!("'{}' with peer {}", edge.name, edge.peer)).collect();
+    names.join(", ")
 }
 
 #[cfg(test)]
@@ -150,6 +183,7 @@ mod tests {
     fn an_empty_list_of_edges_means_none() {
         let text = "regionname = \"ra\"\nagentname = \"n\"\nis_region = true\nedges = []\n";
         let (config, remarks) = completed("node.toml", text, &[("g-ra", 0, 1)]);
-        assert!(config.edges.is_empty() && remarks.is_empty(), "{remarks:?}");
+        assert!(config.edges.is_empty());
+        assert!(remarks[0].contains("disables the edges that it omits: 'g-ra' with peer g/n."), "{remarks:?}");
     }
 }

@@ -26,11 +26,6 @@ async fn start() -> Sites {
         plan.replace("id = \"tenantA\"", &capped).replace("id = \"tenantB\"", &stores)
     })
     .await;
-    // A broker's own file restricts its edges, too. Here only the plan shall.
-    for file in [REGION_A, REGION_B].map(|node| sites.fabric.config(node)) {
-        let text = std::fs::read_to_string(&file).unwrap();
-        std::fs::write(&file, text.replace("tenants = [\"tenantB\"]", "tenants = [\"*\"]")).unwrap();
-    }
     sites.north.restart(&sites.fabric);
     let file = sites.fabric.config(REGION_B);
     let text = std::fs::read_to_string(&file).unwrap();

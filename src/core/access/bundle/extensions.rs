@@ -64,6 +64,10 @@ pub(super) const RETAINED_LIMITS: u16 = 13;
 /// a confined site need not know it.
 pub const CONFINED_SITES: u16 = 14;
 
+/// Type of the extension with the [rates and metrics](super::EdgeTraffic) of the tenant's edges. It is not critical,
+/// because only the ends of these edges must know it.
+pub const EDGE_TRAFFIC: u16 = 15;
+
 /// Type of the extension with the [grace periods](super::GracePeriods). It is not critical: a broker that does not know it reports
 /// each outage at once.
 pub const GRACE_PERIODS: u16 = 20;
@@ -84,6 +88,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     PAUSED_SITES,
     RETAINED_LIMITS,
     CONFINED_SITES,
+    EDGE_TRAFFIC,
     GRACE_PERIODS,
 ];
 

@@ -9,7 +9,8 @@ use super::signing::Known;
 use crate::inspect::date;
 use crate::own_ca;
 use crate::pki::BACKDATE_SECONDS;
-use crate::words::some;
+use crate::plan::brokers_with_new_traffic;
+use crate::words::{join, some};
 
 impl Work<'_> {
     /// Warns of the effects of the `next` bundle's extensions.
@@ -17,6 +18,7 @@ impl Work<'_> {
         // A new fabric has no brokers yet. The bundle in force can have extensions that the directory's lacks, from an administrator's rules.
         if let Some(last) = known.bundles().max_by_key(|bundle| bundle.head().version) {
             self.warn_of_types(last, next);
+            self.warn_of_traffic(last, next);
         }
         for section in next.sections() {
             self.warn_of_dates(section);
@@ -56,6 +58,18 @@ impl Work<'_> {
                 "a broker keeps the old rules of {} for a few seconds after it has learnt of this change. If a failing \
                  link delays the new rules, that broker closes the tenant's sessions until they arrive",
                 some(interrupted.into_iter())
+            ));
+        }
+    }
+
+    /// Without a controller, the releases of the brokers are unknown.
+    fn warn_of_traffic(&mut self, last: &Bundle, next: &Bundle) {
+        let traffic = next.edge_traffic();
+        let brokers = brokers_with_new_traffic(&last.edge_traffic(), &traffic);
+        if !brokers.is_empty() && self.options.running.is_none() {
+            self.warnings.push(format!(
+                "releases before 0.10.0 ignore the rates and metrics of the plan's edges; check the release of {}",
+                join(brokers.iter())
             ));
         }
     }

@@ -148,6 +148,11 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["address", "`<host>:<port>`", "the accepting broker's `listen` or host, and its `bridge_port`", "The only address to dial; `tcp://<host>:<port>` for a tunnel. Without it, a broker that has joined also opens [tunnels](FIREWALLS.md) to a `single_port` or `enroll_port`."],
         ["tenants", "list of tenants", REQUIRED, "Tenants that may cross the edge. `*` at the end of an entry matches any text."],
         ["metered", "boolean", "`false`", "If true, the link is paid by the byte, and the edge is [quiet while it is idle](METERED.md)."],
+        ["rate", "bit rate", "no limit", "Maximum [rate](EDGES.md#set-the-rates) in each direction, such as `\"2 Mbit/s\"`; at least 64 kbit/s."],
+        ["dial_rate", "bit rate", "that of `rate`", "Maximum rate at which the dialling broker sends."],
+        ["accept_rate", "bit rate", "that of `rate`", "Maximum rate at which the accepting broker sends."],
+        ["tenant_rate", "bit rate", "no limit", "Maximum rate of each tenant in each direction, even if the edge is otherwise idle."],
+        ["metric", NUMBER, "`0`", "Number that is added to the measured cost of the edge. Routes prefer a lower cost."],
     ]),
     ("grant", "A right of one tenant on names of another.", &[
         ["name", "name", REQUIRED, "Name in logs."],

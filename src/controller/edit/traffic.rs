@@ -1,0 +1,64 @@
+//! Edits the rates and the metric of an edge in the plan.
+
+use glocal_core::access::bundle::TrafficByEnd;
+use glocal_core::name::{Label, NodeId};
+use glocal_core::text::BitRate;
+use glocal_fabric::plan::TrafficPlan;
+use toml_edit::{Table, Value};
+
+use super::{Draft, has, set_value, tables};
+
+impl Draft {
+    /// Changes the traffic settings of the edge between two brokers. `change` sees the edge as if `first` dialled it.
+    pub fn change_traffic(&mut self, first: &NodeId, second: &NodeId, change: impl FnOnce(TrafficPlan) -> TrafficPlan) {
+        let [first, second] = [first, second].map(ToString::to_string);
+        let dials = |table: &Table, dial, accept| has(table, "dial", dial) && has(table, "accept", accept);
+        let is_between = |table: &Table| dials(table, &first, &second) || dials(table, &second, &first);
+        let Some(table) = tables(&mut self.document, "edge").find(|table| is_between(table)) else { return };
+        let planned = self.before.edges.iter().find(|edge| has(table, "name", edge.name.as_str()));
+        let before = planned.map(|edge| edge.traffic).unwrap_or_default();
+        let after = if has(table, "dial", &first) { change(before) } else { change(before.reversed()).reversed() };
+        if after != before {
+            write(table, after);
+        }
+    }
+
+    /// Gives an edge the settings of a bundle, unless they equal the `planned` ones.
+    pub(super) fn recover_traffic(&mut self, edge: &Label, planned: TrafficPlan, in_bundle: &TrafficByEnd) {
+        let Some(table) = self.find("edge", "name", edge.as_str()) else { return };
+        let of_end = |key: &str| {
+            let broker = NodeId::parse(table.get(key)?.as_str()?).ok()?;
+            in_bundle.get(&(edge.clone(), broker)).copied()
+        };
+        let [dial, accept] = ["dial", "accept"].map(|key| of_end(key).unwrap_or_default());
+        let recovered = TrafficPlan {
+            dial_rate_bits_per_s: dial.rate_bits_per_s,
+            accept_rate_bits_per_s: accept.rate_bits_per_s,
+            tenant_rate_bits_per_s: dial.tenant_rate_bits_per_s,
+            metric: dial.metric,
+        };
+        if recovered != planned {
+            write(table, recovered);
+        }
+    }
+}
+
+/// Writes the settings in their shortest form.
+fn write(table: &mut Table, traffic: TrafficPlan) {
+    let rate = |bits_per_s: Option<u64>| bits_per_s.map(|bits| Value::from(BitRate(bits).to_string()));
+    let is_symmetric = traffic.dial_rate_bits_per_s == traffic.accept_rate_bits_per_s;
+    let settings = [
+        ("rate", rate(traffic.dial_rate_bits_per_s).filter(|_| is_symmetric)),
+        ("dial_rate", rate(traffic.dial_rate_bits_per_s).filter(|_| !is_symmetric)),
+        ("accept_rate", rate(traffic.accept_rate_bits_per_s).filter(|_| !is_symmetric)),
+        ("tenant_rate", rate(traffic.tenant_rate_bits_per_s)),
+        ("metric", (traffic.metric > 0).then(|| Value::from(i64::from(traffic.metric)))),
+    ];
+    for (key, value) in settings {
+        if let Some(value) = value {
+            set_value(table, key, value);
+        } else {
+            table.remove(key);
+        }
+    }
+}

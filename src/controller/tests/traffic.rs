@@ -1,0 +1,76 @@
+//! Rates and metrics of edges in a running fabric.
+
+use glocal_core::access::bundle::{EDGE_TRAFFIC, KNOWN_EXTENSIONS};
+use glocal_fabric::plan::TrafficPlan;
+
+use super::*;
+use crate::directory::reports::{self, Report};
+
+const PLANT: &str = "plant/b1";
+const LAB: &str = "lab/b2";
+const UNEVEN: TrafficPlan = TrafficPlan {
+    dial_rate_bits_per_s: Some(256_000),
+    accept_rate_bits_per_s: Some(1_234_567),
+    tenant_rate_bits_per_s: Some(128_000),
+    metric: 7,
+};
+
+/// Returns a fabric whose last edge is dialled by `PLANT` and accepted by `LAB`.
+fn triangle() -> Fabric {
+    let fabric = Fabric::new();
+    for (name, host) in [(PLANT, "b1.example"), (LAB, "b2.example")] {
+        fabric.edit(|draft| draft.add_broker(&broker(name, host), &[id("acme")], None).unwrap()).unwrap();
+    }
+    fabric.edit(|draft| draft.add_edge(&node(PLANT), &node(LAB), &[id("acme")]).unwrap()).unwrap();
+    fabric
+}
+
+fn set(fabric: &Fabric, first: &str, second: &str, traffic: TrafficPlan) -> Result<(), ChangeError> {
+    fabric.edit(|draft| draft.change_traffic(&node(first), &node(second), |_| traffic))
+}
+
+fn report(fabric: &Fabric, broker: &str, extensions: Vec<u16>) {
+    reports::note(&fabric.directory, &node(broker), &Report { version: 1, extensions }).unwrap();
+}
+
+#[test]
+fn each_broker_gets_its_own_rate_whichever_is_named_first() {
+    let fabric = triangle();
+    for (first, second) in [(PLANT, LAB), (LAB, PLANT)] {
+        set(&fabric, first, second, UNEVEN).unwrap();
+        let traffic = fabric.directory.bundle().unwrap().edge_traffic();
+        let of = |name| traffic.iter().find(|((_, broker), _)| *broker == node(name)).unwrap().1.to_string();
+        assert_eq!(of(first), "sends at most 256 kbit/s, each tenant at most 128 kbit/s, metric 7");
+        assert_eq!(of(second), "sends at most 1.234567 Mbit/s, each tenant at most 128 kbit/s, metric 7");
+    }
+    set(&fabric, PLANT, LAB, TrafficPlan::default()).unwrap();
+    assert_eq!(fabric.directory.bundle().unwrap().section("acme").unwrap().extension(EDGE_TRAFFIC), None);
+}
+
+#[test]
+fn an_apply_names_all_brokers_that_would_ignore_their_settings() {
+    let fabric = triangle();
+    for broker in [PLANT, LAB] {
+        report(&fabric, broker, (1..EDGE_TRAFFIC).collect());
+    }
+    assert_refused(set(&fabric, PLANT, LAB, UNEVEN), "have not reported: lab/b2, plant/b1.");
+    report(&fabric, PLANT, KNOWN_EXTENSIONS.to_vec());
+    assert_refused(set(&fabric, PLANT, LAB, UNEVEN), "have not reported: lab/b2.");
+    set(&fabric, PLANT, LAB, TrafficPlan { dial_rate_bits_per_s: Some(64_000), ..TrafficPlan::default() }).unwrap();
+
+    report(&fabric, PLANT, (1..EDGE_TRAFFIC).collect());
+    let changed = fabric.directory.turn().unwrap().apply(Change::default()).unwrap();
+    assert!(changed.applied.warnings.concat().contains("upgrade plant/b1"), "a downgrade only warns");
+}
+
+#[test]
+fn a_restored_plan_gets_the_settings_of_the_newest_bundle() {
+    let fabric = triangle();
+    let signed = fabric.directory.bundle().unwrap();
+    let mut restored = fabric.directory.turn().unwrap().draft().unwrap();
+    set(&fabric, PLANT, LAB, UNEVEN).unwrap();
+    let newest = fabric.directory.bundle().unwrap();
+    assert_eq!(glocal_fabric::diff::diff_of_plans(&signed, &newest, |_| false).len(), 2);
+    restored.recover(&signed, &newest, &[]);
+    assert_eq!(fabric.directory.parse(&restored.text()).unwrap().edges[2].traffic, UNEVEN);
+}

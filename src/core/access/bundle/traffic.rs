@@ -1,0 +1,145 @@
+//! Records the rates and metrics that the plan sets for edges.
+//!
+//! The head of the bundle has no room for further fields, so each tenant's section has the settings of its own edges.
+//! The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use super::{Bundle, EDGE_TRAFFIC, Extension, Section};
+use crate::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
+use crate::name::{Label, NodeId};
+use crate::text::BitRate;
+
+/// Traffic settings by the name of the edge and the sending broker.
+pub type TrafficByEnd = BTreeMap<(Label, NodeId), EdgeTraffic>;
+
+/// Settings for the traffic that one broker sends on one edge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EdgeTraffic {
+    /// Limit for all tenants together.
+    pub rate_bits_per_s: Option<u64>,
+    /// Limit for each tenant.
+    pub tenant_rate_bits_per_s: Option<u64>,
+    /// Addition to the measured cost of the edge.
+    pub metric: u32,
+}
+
+impl EdgeTraffic {
+    /// Combines the settings of two sources. The lower rates and the higher metric win.
+    #[must_use]
+    pub fn stricter(self, other: Self) -> Self {
+        let lower = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).min();
+        Self {
+            rate_bits_per_s: lower(self.rate_bits_per_s, other.rate_bits_per_s),
+            tenant_rate_bits_per_s: lower(self.tenant_rate_bits_per_s, other.tenant_rate_bits_per_s),
+            metric: self.metric.max(other.metric),
+        }
+    }
+}
+
+impl fmt::Display for EdgeTraffic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rate_bits_per_s {
+            Some(rate) => write!(f, "sends at most {}", BitRate(rate))?,
+            None => write!(f, "sends at any rate")?,
+        }
+        if let Some(rate) = self.tenant_rate_bits_per_s {
+            write!(f, ", each tenant at most {}", BitRate(rate))?;
+        }
+        if self.metric > 0 {
+            write!(f, ", metric {}", self.metric)?;
+        }
+        Ok(())
+    }
+}
+
+impl Section {
+    /// Returns the traffic settings of the tenant's edges.
+    #[must_use]
+    pub fn edge_traffic(&self) -> TrafficByEnd {
+        self.extension(EDGE_TRAFFIC).map(decode_all).unwrap_or_default()
+    }
+
+    /// Stores those of the settings that are about the tenant's edges. Without any, the section has no such extension.
+    pub fn set_edge_traffic(&mut self, all: &TrafficByEnd) {
+        self.extensions.retain(|extension| extension.kind != EDGE_TRAFFIC);
+        let own = all.iter().filter(|((edge, _), _)| self.edges.contains(edge));
+        let lines: Vec<_> = own.map(|((edge, broker), traffic)| encode(edge, broker, traffic)).collect();
+        if lines.is_empty() {
+            return;
+        }
+        self.extensions.push(Extension { kind: EDGE_TRAFFIC, critical: false, bytes: lines.join("\n").into_bytes() });
+        self.extensions.sort_by_key(|extension| extension.kind);
+    }
+}
+
+impl Bundle {
+    /// Returns the traffic settings of all sections here. While a change spreads, sections can disagree, and the
+    /// stricter settings apply.
+    #[must_use]
+    pub fn edge_traffic(&self) -> TrafficByEnd {
+        // Tenants with the same edges have the same bytes, which are parsed once.
+        let extensions: BTreeSet<_> = self.sections().filter_map(|section| section.extension(EDGE_TRAFFIC)).collect();
+        let mut all = TrafficByEnd::new();
+        for (end, traffic) in extensions.into_iter().flat_map(decode_all) {
+            let known = all.entry(end).or_default();
+            *known = known.stricter(traffic);
+        }
+        all
+    }
+}
+
+fn encode(edge: &Label, broker: &NodeId, traffic: &EdgeTraffic) -> String {
+    let rate = traffic.rate_bits_per_s.unwrap_or(0);
+    let tenant_rate = traffic.tenant_rate_bits_per_s.unwrap_or(0);
+    format!("{edge} {broker} {rate} {tenant_rate} {}", traffic.metric)
+}
+
+fn decode_all(bytes: &[u8]) -> TrafficByEnd {
+    String::from_utf8_lossy(bytes).lines().filter_map(decode).collect()
+}
+
+/// Parses one line. It ignores further fields, which a later release may add.
+fn decode(line: &str) -> Option<((Label, NodeId), EdgeTraffic)> {
+    let limit = |bits: u64| (bits > 0).then(|| bits.clamp(EDGE_RATE_BITS_MIN, EDGE_RATE_BITS_MAX));
+    let mut fields = line.split(' ');
+    let edge = Label::parse(fields.next()?).ok()?;
+    let broker = NodeId::parse(fields.next()?).ok()?;
+    let rate_bits_per_s = limit(fields.next()?.parse().ok()?);
+    let tenant_rate_bits_per_s = limit(fields.next()?.parse().ok()?);
+    let metric = fields.next()?.parse().ok()?;
+    Some(((edge, broker), EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{label, node, section};
+
+    const SLOW: EdgeTraffic = EdgeTraffic { rate_bits_per_s: Some(64_000), tenant_rate_bits_per_s: None, metric: 2 };
+
+    #[test]
+    fn a_section_has_only_the_settings_of_its_own_edges() {
+        let all = ["e", "f"].map(|edge| ((label(edge), node("r/a")), SLOW)).into();
+        for (edge, expected) in [("e", Some("e r/a 64000 0 2")), ("g", None)] {
+            let mut section = section("acme", &[edge]);
+            section.set_edge_traffic(&all);
+            assert_eq!(section.extension(EDGE_TRAFFIC), expected.map(str::as_bytes));
+        }
+    }
+
+    #[test]
+    fn decoded_rates_are_within_the_limits() {
+        assert_eq!(decode("e r/a 1 0 2 later").unwrap().1, SLOW);
+        assert_eq!(decode(&format!("e r/a {} 0 0", u64::MAX)).unwrap().1.rate_bits_per_s, Some(EDGE_RATE_BITS_MAX));
+        assert_eq!(decode("e r/a 64000"), None);
+    }
+
+    #[test]
+    fn the_lower_rates_and_the_higher_metric_win() {
+        let other = EdgeTraffic { rate_bits_per_s: Some(90_000), tenant_rate_bits_per_s: Some(70_000), metric: 5 };
+        let expected = EdgeTraffic { rate_bits_per_s: Some(64_000), ..other };
+        assert_eq!([SLOW.stricter(other), other.stricter(SLOW)], [expected; 2]);
+    }
+}
