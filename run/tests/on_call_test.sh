@@ -139,7 +139,7 @@ check 'a sealed tenant is traced past its relay' gives '[.steps[].node, .steps[0
     '["region-a/broker-a","region-b/broker-b",true,"region-b/vic"]' asks $VERA $A trace gold.bar
 
 publisher tele $CARL $A orders.tele "$(printf '%01000d' 0)" --class tele --rate 200
-check 'a full lane' eventually 20 prints 'STOP lane-full: the edge global-region-a .* lane tele' \
+check 'a slow lane' eventually 20 prints 'QUEUE: it waits for the edge global-region-a .* lane tele' \
     asks $CARL $A trace orders.tele --class tele
 check 'the cap is named' prints 'caps the tenant at 8192 bytes' asks $CARL $A trace orders.tele --class tele
 check 'the other classes are not full' gives "$STOPS" '[]' asks $CARL $A trace orders.new

@@ -2,8 +2,12 @@
 
 use std::process::ExitCode;
 
+use glocal_core::access::bundle::EdgeTraffic;
+use glocal_core::text::BitRate;
 use glocal_node::ops::protocol::Request;
-use glocal_node::ops::protocol::edges::{Bridge, Connection, Edge, Edges, Lane, Loss, Unreachable, Window};
+use glocal_node::ops::protocol::edges::{
+    Bridge, Connection, Disabled, Edge, Edges, Lane, Loss, Share, Unreachable, Window,
+};
 
 use super::output::Out;
 use super::output::further_table;
@@ -18,6 +22,9 @@ Examples:
 
 A tenant crosses an edge when this side's configuration, the peer's and the bundle allow it.
 
+RATE and MSG/s are what this broker has sent for a tenant in the last seconds, and DELAY is the age
+of the tenant's oldest queued message. The peer shows the other direction.
+
 Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
 
 /// Maximum number of tenants in one cell of the table.
@@ -29,13 +36,17 @@ pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Shows the edges of a broker, and what waits or was lost there.
-fn show(out: &mut Out, Edges { edges, windows, unreachable, .. }: &Edges) -> anyhow::Result<()> {
+fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, .. }: &Edges) -> anyhow::Result<()> {
     let rows: Vec<_> = edges.iter().map(edge_row).collect();
     let header =
         ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED", "TRANSPORT"];
     out.table(&header, &rows)?;
     print_lines(out, edges.iter().flat_map(remarks))?;
     print_lines(out, unreachable.iter().map(unreachable_line))?;
+    print_lines(out, edges.iter().filter_map(traffic_line))?;
+    print_lines(out, disabled.iter().map(disabled_line))?;
+    let shares = rows_of(edges, |edge| &edge.shares, share_cells);
+    further_table(out, &["EDGE", "TENANT", "WEIGHT", "RATE", "MSG/s", "DELAY ms", "RETRANSMITTED B"], &shares)?;
     let connections = rows_of(edges, |edge| &edge.connections, connection_cells);
     let header = ["EDGE", "TENANT", "STATE", "SINCE s", "RTT ms", "UNDER", "REMOTE", "DETAIL"];
     further_table(out, &header, &connections)?;
@@ -76,6 +87,20 @@ fn remarks(Edge { bridge: Bridge { name, detail, .. }, tenants, .. }: &Edge) -> 
     lines
 }
 
+fn traffic_line(edge: &Edge) -> Option<String> {
+    let Edge { rate_bits_per_s, tenant_rate_bits_per_s, metric, .. } = *edge;
+    let traffic = EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric };
+    // A broker of 0.9.0 reports its metric, but not its rates.
+    let is_limited = rate_bits_per_s.is_some() || tenant_rate_bits_per_s.is_some();
+    is_limited.then(|| format!("{}: {traffic}", edge.bridge.name))
+}
+
+fn disabled_line(Disabled { name, peer }: &Disabled) -> String {
+    format!(
+        "{name}: disabled, because this broker's [[edges]] omit it; add it there with the peer {peer}, or remove all [[edges]]"
+    )
+}
+
 fn unreachable_line(Unreachable { tenant, brokers, cause }: &Unreachable) -> String {
     format!("{tenant} has no path to {}: {cause}", names(brokers, NAMED))
 }
@@ -87,6 +112,17 @@ fn rows_of<T>(edges: &[Edge], list: fn(&Edge) -> &Vec<T>, cells: fn(&T) -> Vec<S
         rows.extend(list(edge).iter().map(|item| [vec![edge.bridge.name.clone()], cells(item)].concat()));
     }
     rows
+}
+
+fn share_cells(share: &Share) -> Vec<String> {
+    vec![
+        share.tenant.clone(),
+        share.weight.to_string(),
+        BitRate::measured(share.bytes_per_s).to_string(),
+        format!("{:.1}", share.messages_per_s),
+        share.delay_ms.to_string(),
+        share.retransmitted_bytes.to_string(),
+    ]
 }
 
 fn connection_cells(connection: &Connection) -> Vec<String> {

@@ -234,6 +234,7 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
         None => {}
     }
     lines.extend(step.onward.iter().map(onward_line));
+    lines.extend(step.queues.iter().map(|queue| format!("QUEUE: {}", queue.text)));
     lines.extend(step.stops.iter().map(|stop| format!("STOP {}: {}", stop.cause, stop.text)));
     lines.extend((step.stops_omitted > 0).then(|| format!("STOP and {} more of these kinds", step.stops_omitted)));
     lines.extend(step.notes.iter().map(|note| format!("CAUTION: {note}")));

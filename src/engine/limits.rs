@@ -104,7 +104,7 @@ pub const USAGE_STALE_MS: u64 = 3_000;
 pub const USAGE_ENDED_MAX: usize = 256;
 /// Maximum number of subscribers, of full lanes and of cut edges that one broker lists in a trace.
 pub const TRACE_LISTED_MAX: usize = 20;
-/// Time for which the oldest frame of a lane has waited if a trace calls the lane full, in milliseconds.
+/// Delay of a subscriber or of an acknowledgement from which a trace names it, in milliseconds.
 pub const TRACE_WAITED_MS: u64 = 1_000;
 /// Maximum work of the search for similar subjects, in compared characters: some milliseconds.
 pub const TRACE_SIMILAR_WORK_MAX: usize = 2_000_000;

@@ -88,6 +88,8 @@ pub struct Step {
     pub allowed_by: Option<String>,
     /// Next edges.
     pub onward: Vec<Onward>,
+    /// The first queues in which the message would wait. It is late there, but not lost.
+    pub queues: Vec<Queue>,
     /// Reasons why the message does not reach some or all receivers.
     pub stops: Vec<Stop>,
     /// Number of further reasons, with the same causes.
@@ -130,6 +132,18 @@ pub struct Onward {
     pub targets: Vec<String>,
     /// Bytes that wait in the tenant's lane of this class.
     pub queued_bytes: usize,
+}
+
+/// Queue in which a message would wait.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Queue {
+    /// Edge for which it would wait; `None` in the queue of a subscriber.
+    pub edge: Option<String>,
+    /// Age of the oldest message in the queue.
+    pub delay_ms: u64,
+    /// Explanation for people.
+    pub text: String,
 }
 
 /// Reason why a message stops.
@@ -383,12 +397,12 @@ impl Tracer<'_> {
             let backlog = session.inbox().with(|lanes| lanes.backlog(class));
             let is_known = self.may_know(session.principal());
             let agent = || agent_name(session.principal());
-            if self.is_full(backlog) {
+            if self.is_behind(backlog) {
                 let who = agent()
                     .filter(|_| is_known)
                     .map(|agent| format!("session {} of {agent}", session_name(self.shared, session.id())));
                 let who = who.unwrap_or_else(|| "a subscriber".to_owned());
-                step.stop("lane-full", format!("{who} does not read fast enough: {}", self.describe(class, backlog)));
+                self.list_slow_subscriber(&who, class, backlog, step);
             }
             if is_known && step.subscribers.len() < TRACE_LISTED_MAX {
                 step.subscribers.push(Subscriber {

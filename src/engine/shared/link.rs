@@ -5,7 +5,7 @@
 //! frame that uses it. The announcement is queued under the same lock and is never dropped, so the receiver can resolve
 //! every handle. A lane that was reset starts without handles.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,8 +28,11 @@ use crate::message::encoder::append;
 use crate::message::sender::Sender;
 use crate::shared::link_state::Outbox;
 
+mod meter;
 mod saturation;
 
+use meter::Meter;
+pub use meter::TenantLoad;
 use saturation::Saturation;
 
 /// One edge with its outgoing queues.
@@ -176,8 +179,7 @@ pub struct EdgeLanes {
     displaced: Vec<DropRecord>,
     /// Number of frames lost at this edge since the start, by tenant, class and reason.
     lost: Lost,
-    /// Bytes of each tenant's messages that were sent since the last sample of the usage.
-    sent: HashMap<TenantKey, u64>,
+    meter: Meter,
     /// Purged tenants with lanes that are not yet reset on the wire; see [`Self::purge`].
     purged: BTreeSet<TenantKey>,
     /// Maximum rate of each tenant at this edge, in bytes per second. It applies in addition to the tenant's own limit.
@@ -204,7 +206,7 @@ impl EdgeLanes {
             drops: Drops::new(),
             displaced: Vec::new(),
             lost: HashMap::new(),
-            sent: HashMap::new(),
+            meter: Meter::default(),
             purged: BTreeSet::new(),
             tenant_bytes_per_s: None,
             saturation: Saturation::default(),
@@ -345,9 +347,10 @@ impl EdgeLanes {
         self.count_drops(tenants);
     }
 
-    /// Notes whether frames wait. Must be called about once a second.
+    /// Notes whether frames wait, and samples the rates. Must be called about once a second.
     pub(crate) fn sample_queue(&mut self, now: Time) {
         self.saturation.sample(self.sched.backlog_bytes() > 0, now);
+        self.meter.sample(now);
     }
 
     /// Returns the time since which the edge has a standing queue.
@@ -367,7 +370,7 @@ impl EdgeLanes {
     pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::queue::sched::Slice> {
         let slice = self.sched.next_slice(now, out, &mut self.drops)?;
         if slice.message_bytes > 0 {
-            *self.sent.entry(slice.tenant).or_default() += slice.message_bytes as u64;
+            self.meter.count_sent(slice.tenant, slice.message_bytes as u64, slice.messages);
             self.last_served = Some(slice.tenant);
         }
         Some(slice)
@@ -375,7 +378,22 @@ impl EdgeLanes {
 
     /// Returns the bytes of each tenant's messages that were sent since the last call, in any order.
     pub fn take_sent(&mut self) -> Vec<(TenantKey, u64)> {
-        std::mem::take(&mut self.sent).into_iter().collect()
+        self.meter.take_sent()
+    }
+
+    /// Counts payload that this broker sends again as its origin.
+    pub(crate) fn count_retransmitted(&mut self, tenant: TenantKey, bytes: u64) {
+        self.meter.count_retransmitted(tenant, bytes);
+    }
+
+    /// Returns the loads of the wanted tenants that have recent traffic, a queue, or retransmissions.
+    pub fn loads(&self, is_wanted: impl Fn(&TenantKey) -> bool, now: Time) -> BTreeMap<TenantKey, TenantLoad> {
+        let mut loads = self.meter.loads(&is_wanted);
+        for (tenant, since) in self.sched.waiting_since().filter(|(tenant, _)| is_wanted(&tenant.own())) {
+            let load = loads.entry(tenant.own()).or_default();
+            load.delay_ms = load.delay_ms.max(now.micros_since(since) / 1_000);
+        }
+        loads
     }
 
     /// Counts the drops since the last call.

@@ -4,6 +4,7 @@
 mod edges;
 mod paths;
 mod routes;
+mod shares;
 mod status;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use glocal_engine::bridge::handshake::mode;
 
 pub(super) use self::edges::edges;
 pub(super) use self::routes::routes;
+pub(super) use self::shares::shares;
 pub(super) use self::status::status;
 use crate::context::Context;
 use crate::edges::status::EdgeStatus;

@@ -51,6 +51,7 @@ use crate::quota::rate::TokenBucket;
 use crate::time::Time;
 
 mod memory;
+mod reports;
 mod sums;
 mod turns;
 
@@ -95,6 +96,8 @@ pub struct Slice {
     pub bytes: usize,
     /// Those of them that belong to messages, and not to the brokers' own frames.
     pub message_bytes: usize,
+    /// Number of messages that end in the slice.
+    pub messages: u64,
     /// False if the slice continues the frame in which the lane's previous one has ended.
     pub begins_frame: bool,
 }
@@ -315,6 +318,7 @@ impl Hdwrr {
                     class: slice.class,
                     bytes: slice.bytes,
                     message_bytes: slice.contents.message_bytes,
+                    messages: slice.contents.messages,
                     begins_frame: slice.begins_frame,
                 });
             }

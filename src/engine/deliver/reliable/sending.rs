@@ -153,6 +153,7 @@ impl Retransmitter<'_> {
             let Some(message) = first.message.message(self.tenant, class, first.seq) else { continue };
             if copies.iter().any(|copy| copy.is_retransmission) {
                 message.counters().retransmitted(message.payload.len() as u64);
+                self.count_at_edges(copies, message.payload.len() as u64);
             }
             let targets = copies.iter().map(|copy| TargetGroups {
                 groups: copy.groups.iter().collect(),
@@ -162,6 +163,17 @@ impl Retransmitter<'_> {
             let routes = Arc::clone(self.tenant.table().routes());
             self.batch.begin();
             relay_to(self.shared, &routes, targets.collect(), &message, self.now, self.batch);
+        }
+    }
+
+    /// Counts a retransmitted payload once for each edge that it takes.
+    #[cold]
+    fn count_at_edges(&self, copies: &[Sending<Arc<StoredMessage>>], bytes: u64) {
+        let targets: Vec<_> = copies.iter().filter(|copy| copy.is_retransmission).map(|copy| copy.target).collect();
+        for next in self.tenant.table().routes().by_edge(&targets) {
+            if let Some(link) = self.shared.link(next.edge.key()) {
+                link.inbox().with(|lanes| lanes.count_retransmitted(self.tenant.key(), bytes));
+            }
         }
     }
 }

@@ -307,6 +307,8 @@ fn a_lost_acknowledgement_doubles_nothing() {
     assert_eq!(acks(&alice.read()), [(1, 1)]);
     assert_eq!(line.drops(B, Class::Bulk, DropReason::Repeat), 1);
     assert_eq!(line.nodes[A].tenant("tenantA").counters().class(Class::Bulk).retransmitted_bytes(), 4);
+    let loads = line.nodes[A].shared.links()[0].inbox().with(|lanes| lanes.loads(|_| true, line.now));
+    assert_eq!(loads[&line.nodes[A].tenant("tenantA").key()].retransmitted_bytes, 4);
     assert!(line.is_idle());
 }
 

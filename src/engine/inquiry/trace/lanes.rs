@@ -1,14 +1,31 @@
 //! Describes the send queues (*lanes*) that a message would enter, for a *trace*, the dry run of a publish.
+//!
+//! A lane that drops messages is a stop. Any other backlog only delays the message, and is listed as a queue.
 
 use std::collections::BTreeSet;
 
+use glocal_core::limits::LIVE_AGE_MS_MAX;
 use glocal_core::mesh::routes::{BrokerIndex, EdgeTargets};
 use glocal_core::name::Class;
 use glocal_core::queue::sched::Backlog;
+use glocal_core::text::BitRate;
 
-use super::{Onward, Step, Tracer};
+use super::{Onward, Queue, Step, Tracer};
 use crate::deliver::home::HomeCopy;
-use crate::limits::TRACE_WAITED_MS;
+use crate::limits::{TRACE_LISTED_MAX, TRACE_WAITED_MS};
+use crate::shared::link::Link;
+
+/// Delay in an edge's lane from which a trace names it, in milliseconds. It is low, because the windows of the reliable
+/// classes keep the lanes short even on a full edge.
+const EDGE_WAITED_MS: u64 = 50;
+
+impl Step {
+    fn queue(&mut self, queue: Queue) {
+        if self.queues.len() < TRACE_LISTED_MAX {
+            self.queues.push(queue);
+        }
+    }
+}
 
 impl Tracer<'_> {
     /// Lists a next edge with the state of its lanes. The copy for the `home` has a class of its own.
@@ -27,39 +44,70 @@ impl Tracer<'_> {
                 if edge.is_up() { ("edge-tenant", "does not carry the tenant") } else { ("edge-down", "is down") };
             return step.stop(cause, format!("the edge {} to {} {what}", edge.name(), edge.peer()));
         };
-        let backlog = |class| link.inbox().with(|lanes| lanes.sched().backlog(key, class));
         step.onward.push(Onward {
             edge: edge.name().to_string(),
             to: edge.peer().to_string(),
             is_relay: self.tenant.section().is_sealed_against(edge.peer()),
             targets: brokers.iter().map(|broker| self.name(*broker)).collect(),
-            queued_bytes: backlog(class).bytes,
+            queued_bytes: link.inbox().with(|lanes| lanes.sched().lane_backlog(key, class)),
         });
 
         let home = home.filter(|home| brokers.contains(&home.broker));
         for class in BTreeSet::from_iter(home.map(|home| home.class).into_iter().chain([class])) {
-            let backlog = backlog(class);
-            if self.is_full(backlog) {
-                let (state, cap) = (self.describe(class, backlog), self.describe_cap(class).unwrap_or_default());
-                step.stop(
-                    "lane-full",
-                    format!("the edge {} to {} does not keep up: {state}{cap}", edge.name(), edge.peer()),
-                );
-            } else if is_origin && class.is_reliable() {
-                self.list_windows(class, brokers, step);
+            self.list_lane(&link, class, step);
+            if is_origin && class.is_reliable() {
+                self.list_windows(class, next, step);
             }
         }
     }
 
-    /// Lists the targets whose acknowledgements are overdue. Their messages wait in a window, and not in a lane.
-    fn list_windows(&self, class: Class, brokers: &[BrokerIndex], step: &mut Step) {
+    fn list_lane(&self, link: &Link, class: Class, step: &mut Step) {
+        let key = self.tenant.key();
+        let backlog = link.inbox().with(|lanes| lanes.sched().backlog(key, class));
+        let is_full = backlog.is_full || link.inbox().with(|lanes| lanes.sched().fills_its_part(key));
+        let delay_ms = self.waited_ms(backlog);
+        if !is_full && delay_ms < EDGE_WAITED_MS {
+            return;
+        }
+        let edge = link.edge();
+        let place = format!("the edge {} to {}", edge.name(), edge.peer());
+        let state = self.describe(class, Backlog { is_full, ..backlog });
+        let share = self.describe_share(link, class);
+        if (is_full && !class.is_reliable()) || self.is_expiring(class, backlog) {
+            step.stop("lane-full", format!("{place} does not keep up: {state}; {share}"));
+        } else {
+            let text = format!("it waits for {place}: {state}; {share}");
+            step.queue(Queue { edge: Some(edge.name().to_string()), delay_ms, text });
+        }
+    }
+
+    /// Lists the targets whose acknowledgements are late. Their messages wait in a window, and not in a lane.
+    fn list_windows(&self, class: Class, next: &EdgeTargets, step: &mut Step) {
         for (of, window) in self.shared.reliable.windows(self.tenant.key(), self.now) {
-            let waited_ms = window.oldest_micros / 1_000;
-            if of == class && brokers.contains(&window.target) && waited_ms >= TRACE_WAITED_MS {
-                let (target, count, class) = (self.name(window.target), window.unacknowledged, class.as_str());
-                let text = format!("{target} has not taken {count} messages of {class}, the oldest for {waited_ms} ms");
-                step.stop("lane-full", text);
+            let delay_ms = window.oldest_micros / 1_000;
+            if of == class && next.brokers.contains(&window.target) && delay_ms >= TRACE_WAITED_MS {
+                let text = format!(
+                    "it follows {} messages of {} that {} has not acknowledged yet, the oldest for {delay_ms} ms",
+                    window.unacknowledged,
+                    class.as_str(),
+                    self.name(window.target)
+                );
+                step.queue(Queue { edge: Some(next.edge.name().to_string()), delay_ms, text });
             }
+        }
+    }
+
+    pub(super) fn is_behind(&self, backlog: Backlog) -> bool {
+        backlog.is_full || self.waited_ms(backlog) >= TRACE_WAITED_MS
+    }
+
+    /// Unlike an edge, a subscriber whose lane stays full also loses messages of the reliable classes.
+    pub(super) fn list_slow_subscriber(&self, who: &str, class: Class, backlog: Backlog, step: &mut Step) {
+        let text = format!("{who} does not read fast enough: {}", self.describe(class, backlog));
+        if backlog.is_full || self.is_expiring(class, backlog) {
+            step.stop("lane-full", text);
+        } else {
+            step.queue(Queue { edge: None, delay_ms: self.waited_ms(backlog), text });
         }
     }
 
@@ -67,27 +115,33 @@ impl Tracer<'_> {
         backlog.since.map_or(0, |since| self.now.micros_since(since) / 1_000)
     }
 
-    pub(super) fn is_full(&self, backlog: Backlog) -> bool {
-        backlog.is_full || self.waited_ms(backlog) >= TRACE_WAITED_MS
+    /// A lane that drops expired messages keeps its oldest one just below the limit, so this has a margin.
+    fn is_expiring(&self, class: Class, backlog: Backlog) -> bool {
+        class == Class::Live && self.waited_ms(backlog) >= LIVE_AGE_MS_MAX / 10 * 9
     }
 
-    pub(super) fn describe(&self, class: Class, backlog: Backlog) -> String {
+    fn describe(&self, class: Class, backlog: Backlog) -> String {
         let consequence = match class {
-            Class::Live => "drops its oldest messages",
-            Class::Tele => "drops new messages",
-            Class::Ctrl | Class::Bulk => "makes publishers wait",
+            _ if self.is_expiring(class, backlog) => ", and the lane drops messages of about that age",
+            _ if !backlog.is_full => "",
+            Class::Live => ", and a full lane drops its oldest messages",
+            Class::Tele => ", and a full lane drops new messages",
+            Class::Ctrl | Class::Bulk => ", and a full lane makes publishers wait",
         };
-        let (kib, waited_ms) = (backlog.bytes.div_ceil(1024), self.waited_ms(backlog));
-        format!(
-            "{kib} KiB wait in its lane {}, the oldest for {waited_ms} ms, and a full lane {consequence}",
-            class.as_str()
-        )
+        let kib = backlog.bytes.div_ceil(1024);
+        let waited_ms = self.waited_ms(backlog);
+        format!("{kib} KiB wait in its lane {}, the oldest for {waited_ms} ms{consequence}", class.as_str())
     }
 
-    fn describe_cap(&self, class: Class) -> Option<String> {
-        let terms = self.tenant.section().terms;
+    /// Describes the tenant's own rate, weight and cap on an edge. The asker must learn nothing about other tenants.
+    fn describe_share(&self, link: &Link, class: Class) -> String {
+        let key = self.tenant.key();
+        let loads = link.inbox().with(|lanes| lanes.loads(|tenant| *tenant == key, self.now));
+        let rate = BitRate::measured(loads.get(&key).map_or(0, |load| load.bytes_per_s));
+        let terms = link.inbox().with(|lanes| lanes.sched().terms(key));
         let of_class = terms.class_bytes_per_s.get(class as usize).copied().flatten();
-        let cap = of_class.into_iter().chain(terms.bytes_per_s).min()?;
-        Some(format!("; the plan caps the tenant at {cap} bytes a second there"))
+        let cap = of_class.into_iter().chain(terms.bytes_per_s).min();
+        let cap = cap.map(|cap| format!(", and the edge caps the tenant at {cap} bytes a second")).unwrap_or_default();
+        format!("the tenant gets {rate} with weight {}{cap}", self.tenant.section().weight)
     }
 }

@@ -9,6 +9,7 @@ use glocal_core::name::Label;
 use glocal_core::tenant::Tenants;
 use serde_json::{Value, json};
 
+use super::highlight;
 use super::table::{self, Cell, Column, Query};
 use super::tenants::{Rate, name};
 use crate::context::Context;
@@ -71,7 +72,7 @@ pub(super) fn sample(context: &Context, before: &OwnEdges, mesh: &Mesh, seconds:
 }
 
 /// Returns the brokers and edges for the map.
-pub(super) fn map(context: &Context, look: &Look, own: &OwnEdges, reached: &BTreeSet<&str>) -> Value {
+pub(super) fn map(context: &Context, look: &Look, own: &OwnEdges, reached: &BTreeSet<&str>, query: &Query) -> Value {
     let node = context.shared.node.to_string();
     let mut critical = BTreeSet::new();
     for problem in look.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {
@@ -92,7 +93,12 @@ pub(super) fn map(context: &Context, look: &Look, own: &OwnEdges, reached: &BTre
         let bytes_per_s = own.map(|own| own.sent.per_s + own.received.per_s);
         json!({ "name": edge.name, "ends": edge.ends, "state": state(edge, own, reached), "bytes_per_s": bytes_per_s })
     };
-    json!({ "brokers": brokers, "edges": look.edges.iter().map(edge).collect::<Vec<_>>() })
+    json!({
+        "brokers": brokers,
+        "edges": look.edges.iter().map(edge).collect::<Vec<_>>(),
+        "tenants": highlight::choices(context, query),
+        "highlight": highlight::of_tenant(context, &query.tenant),
+    })
 }
 
 /// Returns the table of all edges. Only this broker's own have figures.

@@ -7,7 +7,7 @@ use axum::routing::get;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content of each file.
-const FILES: [(&str, &str, &str); 15] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("/", "text/html; charset=utf-8", include_str!("web/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("web/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("web/style.css")),
@@ -20,6 +20,7 @@ const FILES: [(&str, &str, &str); 15] = [
     ("/page/main.js", SCRIPT, include_str!("web/main.js")),
     ("/page/map.js", SCRIPT, include_str!("web/map.js")),
     ("/page/picture.js", SCRIPT, include_str!("web/picture.js")),
+    ("/page/shares.js", SCRIPT, include_str!("web/shares.js")),
     ("/page/table.js", SCRIPT, include_str!("web/table.js")),
     ("/page/trace.js", SCRIPT, include_str!("web/trace.js")),
     ("/page/views.js", SCRIPT, include_str!("web/views.js")),

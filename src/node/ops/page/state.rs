@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::sampler::{Sampler, Samples};
 use super::table::Query;
-use super::{brokers, devices, edges, queues, sessions, streams, tenants};
+use super::{brokers, devices, edges, queues, sessions, shares, streams, tenants};
 use crate::context::Context;
 use crate::ops::problems::Findings;
 use crate::ops::problems::look::edges::reachable;
@@ -28,7 +28,7 @@ pub(super) async fn report(context: Context, sampler: &Sampler, query: Query) ->
             }
             None => table(&context, &samples, &query)?,
         };
-        Ok(assemble(&context, &samples, table, query.map))
+        Ok(assemble(&context, &samples, table, &query))
     });
     report.await.map_err(|_| FAILED)?
 }
@@ -39,13 +39,12 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "" => Ok(Value::Null),
         "edges" => {
             let node = context.shared.node.to_string();
-            edges::table(
-                context,
-                &samples.look.edges,
-                &samples.own_edges,
-                &reachable(&node, &samples.look.edges),
-                query,
-            )
+            let reached = reachable(&node, &samples.look.edges);
+            let mut table = edges::table(context, &samples.look.edges, &samples.own_edges, &reached, query)?;
+            if let Some(table) = table.as_object_mut() {
+                table.insert("shares".into(), shares::table(context, query)?);
+            }
+            Ok(table)
         }
         "tenants" => tenants::table(&all, &samples.traffics, samples.survey(), query),
         "queues" => queues::table(&all, samples.survey(), query),
@@ -61,7 +60,7 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
     }
 }
 
-fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) -> Value {
+fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -> Value {
     let now = context.clock.now();
     let node = context.shared.node.to_string();
     let reached = reachable(&node, &samples.look.edges);
@@ -107,7 +106,11 @@ fn assemble(context: &Context, samples: &Samples, table: Value, with_map: bool) 
             ("agents", &charts.agents),
             ("queues", &charts.queues),
         ];
-        let map = if with_map { edges::map(context, &samples.look, &samples.own_edges, &reached) } else { Value::Null };
+        let map = if query.map {
+            edges::map(context, &samples.look, &samples.own_edges, &reached, query)
+        } else {
+            Value::Null
+        };
         report.insert("charts".into(), charts.into_iter().map(|(name, chart)| (name, chart.report(now))).collect());
         report.insert("map".into(), map);
         report.insert("table".into(), table);

@@ -23,6 +23,8 @@ pub(super) struct Query {
     pub(super) rows: usize,
     /// True if the answer must have the map.
     pub(super) map: bool,
+    /// Id of the tenant that is selected on the map. Empty for none.
+    pub(super) tenant: String,
 }
 
 /// Name of a column, and the function that reads its cell from a row.

@@ -23,6 +23,9 @@ pub struct Edges {
     pub unreachable: Vec<Unreachable>,
     /// Its edges, sorted by name.
     pub edges: Vec<Edge>,
+    /// Its edges in the bundle that its configuration omits.
+    #[serde(default)]
+    pub disabled: Vec<Disabled>,
     /// Its messages of `ctrl` and `bulk` that are not acknowledged.
     pub windows: Vec<Window>,
 }
@@ -70,8 +73,17 @@ pub struct Edge {
     pub connections: Vec<Connection>,
     /// Cost of the edge, as both ends have announced it; `null` if they have not.
     pub cost: Option<u32>,
-    /// Value that this side's configuration adds to the cost.
+    /// Value that the plan or this side's configuration adds to the cost.
     pub metric: u32,
+    /// Limit for the data that this side sends; absent without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate_bits_per_s: Option<u64>,
+    /// The same for each tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_rate_bits_per_s: Option<u64>,
+    /// Traffic to the peer, sorted by tenant. An edge with many tenants omits the idle ones.
+    #[serde(default)]
+    pub shares: Vec<Share>,
     /// Tenants that may cross it.
     pub tenants: Allowed,
     /// Sum of the bytes in `lanes`.
@@ -82,6 +94,32 @@ pub struct Edge {
     pub drops: Vec<Loss>,
     /// Bridges that came up.
     pub ups: u64,
+}
+
+/// Edge that the broker does not use, because its configuration lists only others.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Disabled {
+    /// Name of the edge.
+    pub name: String,
+    /// Broker at the other end.
+    pub peer: String,
+}
+
+/// Traffic of one tenant towards the peer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Share {
+    /// Tenant id.
+    pub tenant: String,
+    /// Weight of the tenant in the scheduler.
+    pub weight: u32,
+    /// Recent rate of its messages, with their headers.
+    pub bytes_per_s: u64,
+    /// The same in messages.
+    pub messages_per_s: f64,
+    /// Age of its oldest queued frame.
+    pub delay_ms: u64,
+    /// Payload that this broker has sent again as its origin, since the start.
+    pub retransmitted_bytes: u64,
 }
 
 /// Tenants of an edge, by the party that allows them.

@@ -139,7 +139,11 @@ fn edges_and_routes_keep_their_fields() {
         "tenant": "acme", "class": "ctrl", "granted": true, "origin": "a/a", "target": "b/b", "edge": null,
         "in_flight_bytes": 1, "window_bytes": 2, "unacknowledged": 3, "unacknowledged_bytes": 4, "oldest_ms": 5,
     });
-    assert_stays::<Edges>(&json!({ "node": "a/a", "edges": [edge], "windows": [window] }));
+    let mut edges = json!({ "node": "a/a", "edges": [edge], "windows": [window] });
+    let sent = sent_again::<Edges>(&edges);
+    edges["disabled"] = json!([]);
+    edges["edges"][0]["shares"] = json!([]);
+    assert_eq!(sent, edges.to_string());
 
     let route = json!({ "broker": "b/b", "edge": "e", "cost": 1, "incarnation": 2 });
     assert_stays::<Routes>(&json!({

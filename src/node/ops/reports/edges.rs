@@ -9,22 +9,28 @@ use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_engine::shared::link::Link;
 
-use super::{bridge, names, permitted};
+use super::{bridge, names, permitted, shares};
 use crate::context::Context;
 use crate::control_queue::KnownEdge;
 use crate::edges::status::{ConnectionState, EdgeStatus};
-use crate::ops::protocol::edges::{Allowed, Connection, Edge, Edges, Lane, Loss, Window};
+use crate::ops::protocol::edges::{Allowed, Connection, Disabled, Edge, Edges, Lane, Loss, Window};
 
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
     let known = context.control.inspect().await.edges;
     let tenants = permitted(context, permit);
-    let one = permit.tenant().and(tenants.first());
+    let one = permit.tenant();
     let mut edges: Vec<_> =
         context.edges.list().iter().map(|status| edge(context, status, &tenants, one, &known)).collect();
     edges.sort_by(|a, b| a.bridge.name.cmp(&b.bridge.name));
     let windows = tenants.iter().flat_map(|tenant| windows(context, tenant)).collect();
     let unreachable = super::paths::unreachable(context, &tenants, one.is_some(), &known);
-    Edges { node: context.shared.node.to_string(), unreachable, edges, windows }
+    Edges { node: context.shared.node.to_string(), unreachable, edges, disabled: disabled(context), windows }
+}
+
+fn disabled(context: &Context) -> Vec<Disabled> {
+    let config = context.config();
+    let edges = config.disabled_edges.iter();
+    edges.map(|edge| Disabled { name: edge.name.to_string(), peer: edge.peer.to_string() }).collect()
 }
 
 fn edge(
@@ -51,6 +57,9 @@ fn edge(
         connections: connections(context, status, tenants),
         cost: known.iter().find(|k| k.name == edge.name().as_str()).and_then(|k| k.cost),
         metric: edge.metric(),
+        rate_bits_per_s: configured.and_then(|e| e.rate_bits_per_second),
+        tenant_rate_bits_per_s: configured.and_then(|e| e.tenant_rate_bits_per_second),
+        shares: shares(context, edge, one.map(|tenant| tenant.key())),
         tenants: Allowed {
             configured: globs.map(ToString::to_string).collect(),
             bundle: names(tenants, by_bundle),

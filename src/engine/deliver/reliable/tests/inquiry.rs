@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::access::identity::Role;
+use glocal_core::limits::LIVE_AGE_MS_MAX;
 
 use super::*;
 use crate::fixtures::{filter, label, node};
@@ -201,15 +202,49 @@ fn a_trace_shows_an_agent_nothing_that_it_may_not_read() {
     assert_eq!(withheld("alice"), "a subscriber may not read this name: denied by the tenant's own rules");
 }
 
+/// Returns the kinds of the queues of a step that has no stop.
+#[track_caller]
+fn queues(step: &Step) -> Vec<&str> {
+    assert_eq!(step.stops, []);
+    step.queues.iter().map(|queue| if queue.edge.is_some() { "edge" } else { "subscriber" }).collect()
+}
+
 #[test]
 fn a_trace_names_the_lane_in_which_messages_wait() {
     let (mut line, mut alice, _far) = Line::subscribed();
     line.publish(&mut alice, Class::Live, 1, b"");
-    assert_eq!(causes(&line.trace(A, "alice", "x.y")), [""; 0]);
+    assert_eq!(queues(&line.trace(A, "alice", "x.y")), [""; 0]);
     line.now = line.now.plus_millis(TRACE_WAITED_MS);
-    assert_eq!(causes(&line.trace(A, "alice", "x.y")), ["lane-full"], "at the edge");
+    assert_eq!(queues(&line.trace(A, "alice", "x.y")), ["edge"]);
     line.carry();
     line.now = line.now.plus_millis(TRACE_WAITED_MS);
-    assert_eq!(causes(&line.trace(A, "alice", "x.y")), [""; 0]);
-    assert_eq!(causes(&line.trace(B, "alice", "x.y")), ["lane-full"], "at the subscriber");
+    assert_eq!(queues(&line.trace(A, "alice", "x.y")), [""; 0]);
+    assert_eq!(queues(&line.trace(B, "alice", "x.y")), ["subscriber"]);
+    line.now = line.now.plus_millis(LIVE_AGE_MS_MAX);
+    assert_eq!(causes(&line.trace(B, "alice", "x.y")), ["lane-full"]);
+}
+
+#[test]
+fn a_trace_stops_only_at_an_edge_that_drops_the_class() {
+    const LARGE: usize = 1 << 20;
+    const SMALL: usize = 1_000;
+    for (lane_bytes, edge_bytes, dropping) in [
+        (LARGE, LARGE, &[Class::Live][..]),
+        (SMALL, LARGE, &[Class::Live, Class::Tele]),
+        (LARGE, SMALL, &[Class::Live, Class::Tele]),
+    ] {
+        for class in Class::ALL {
+            let (mut line, mut alice, _far) = Line::subscribed();
+            line.publish(&mut alice, class, 1, &[0; SMALL]);
+            line.nodes[A].shared.links()[0].inbox().with(|lanes| lanes.sched_mut().set_limits(lane_bytes, edge_bytes));
+            line.now = line.now.plus_millis(LIVE_AGE_MS_MAX);
+            let step = line.trace(A, "alice", &format!("T.tenantA.{}.x.y", class.as_str()));
+            if dropping.contains(&class) {
+                assert_eq!(causes(&step), ["lane-full"], "{step:?}");
+            } else {
+                assert_eq!(queues(&step)[0], "edge");
+                assert_eq!(step.queues[0].delay_ms, LIVE_AGE_MS_MAX);
+            }
+        }
+    }
 }

@@ -58,7 +58,7 @@ async function get(path, parameters) {
   }
 }
 
-/** @type {(parameters: Choice & { table: string, map: boolean }) => Promise<State>} */
+/** @type {(parameters: Choice & { tenant: string, table: string, map: boolean }) => Promise<State>} */
 export const askState = (parameters) => get("/page/state", { ...parameters });
 
 /** @type {(probe: Record<string, string>) => Promise<Step>} */

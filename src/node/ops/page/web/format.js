@@ -36,6 +36,14 @@ export function bytes(value) {
 /** @param {number} value */
 export const bytesPerSecond = (value) => `${bytes(value)}/s`;
 
+/** @param {number} value */
+export function bitsPerSecond(value) {
+  const units = ["bit/s", "kbit/s", "Mbit/s", "Gbit/s"];
+  let power = 0;
+  while (value >= 1000 ** (power + 1) && power < units.length - 1) power += 1;
+  return `${THREE_DIGITS.format(value / 1000 ** power)} ${units[power]}`;
+}
+
 /** @param {number} seconds */
 export function duration(seconds) {
   if (seconds < 120) return `${Math.round(seconds)} s`;

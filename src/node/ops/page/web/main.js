@@ -6,6 +6,7 @@ import { chartCard } from "./chart.js";
 import { byId, html, show } from "./dom.js";
 import { clock, duration } from "./format.js";
 import { mapCard } from "./map.js";
+import { sharesCard } from "./shares.js";
 import { LENGTHS, tableCard, tableOf } from "./table.js";
 import { way } from "./trace.js";
 import { CHART_TITLES, HOLDER_COLUMNS, VIEWS } from "./views.js";
@@ -26,6 +27,8 @@ const probe = /** @type {HTMLFormElement} */ (byId("probe"));
 let view = VIEWS[0];
 /** @type {Choice} */
 let choice = { find: "", sort: "", reverse: false, rows: LENGTHS[0] };
+/** Tenant that is selected on the map, or an empty string. */
+let tenant = "";
 /** The last answer, with its time and the view that asked. @type {{ state: State, at: number, view: typeof view } | null} */
 let shown = null;
 /** @type {import("./chart.js").Frame["pointer"]} */
@@ -40,7 +43,7 @@ async function refresh() {
   const request = ++asked;
   let pause = RETRY_MS;
   try {
-    const state = await askState({ ...choice, table: view.table?.name ?? "", map: view.hasMap ?? false });
+    const state = await askState({ ...choice, tenant, table: view.table?.name ?? "", map: view.hasMap ?? false });
     if (request !== asked) return;
     shown = { state, at: Date.now(), view };
     pause = state.refresh_ms;
@@ -104,8 +107,14 @@ function render() {
     view === VIEWS[0] && figures(state.broker),
     charts.length > 0 && html("div", { class: columns > 1 ? "charts across" : "charts" }, ...charts),
     state.map && mapCard(state.map, state.broker.node, choice.find, width - CARD_FRAME),
+    state.table?.shares ? sharesCard(state.table.shares) : null,
     state.table?.holders ? tableCard("holders", "Clients that hold most", state.table.holders, HOLDER_COLUMNS) : null,
   );
+  // An update copies only attributes, and the value of a selector is a property.
+  const selector = document.querySelector("select#tenant");
+  if (selector instanceof HTMLSelectElement && selector.value !== tenant) {
+    selector.value = state.map?.tenants.includes(tenant) ? tenant : "";
+  }
 
   byId("trace").hidden = view.name !== "trace";
   byId("list").hidden = !view.table;
@@ -138,7 +147,7 @@ function renderFrame({ broker, attention }, at) {
   show(byId("about"), `Glocal ${broker.version} · up ${duration(broker.uptime_s)} · bundle ${broker.bundle_version}`);
 }
 
-/** Takes key, view and search from the address. */
+/** Takes key, view, search and tenant from the address. */
 async function navigate() {
   try {
     await useKey();
@@ -149,6 +158,7 @@ async function navigate() {
   const address = new URLSearchParams(location.hash.slice(1));
   view = VIEWS.find((one) => one.name === address.get("view")) ?? VIEWS[0];
   choice = { find: address.get("find") ?? "", sort: view.table?.sort ?? "", reverse: false, rows: LENGTHS[0] };
+  tenant = address.get("tenant") ?? "";
   search.value = choice.find;
   await refresh();
   // In a narrow window, not all tabs are visible.
@@ -157,9 +167,28 @@ async function navigate() {
   if (view.hasMap && choice.find !== "") byId("list").scrollIntoView({ block: "nearest" });
 }
 
+/**
+ * Returns the address of a view with a search, which keeps the selected tenant.
+ * @param {string} name
+ * @param {string} find
+ */
+function addressOf(name, find) {
+  const address = new URLSearchParams({ view: name, find });
+  if (tenant !== "") address.set("tenant", tenant);
+  return `#${address}`;
+}
+
+/** @param {Event} event */
+function onTenant({ target }) {
+  if (!(target instanceof HTMLSelectElement)) return;
+  tenant = target.value;
+  history.replaceState(null, "", addressOf(view.name, choice.find));
+  refresh();
+}
+
 function onSearch() {
   choice.find = search.value.trim();
-  history.replaceState(null, "", `#${new URLSearchParams({ view: view.name, find: choice.find })}`);
+  history.replaceState(null, "", addressOf(view.name, choice.find));
   clearTimeout(timer);
   asked += 1;
   timer = window.setTimeout(refresh, TYPING_MS);
@@ -207,7 +236,7 @@ function activate(target) {
     choice.rows = Number(rows);
     refresh();
   } else if (broker) {
-    location.hash = String(new URLSearchParams({ view: "fabric", find: broker }));
+    location.hash = addressOf("fabric", broker);
   } else {
     copy(control);
   }
@@ -254,6 +283,7 @@ const prefersDark = matchMedia("(prefers-color-scheme: dark)").matches;
 document.documentElement.dataset.theme = localStorage.getItem("glocal-theme") ?? (prefersDark ? "dark" : "light");
 byId("theme").addEventListener("click", toggleTheme);
 byId("pause").addEventListener("click", togglePause);
+byId("view").addEventListener("change", onTenant);
 search.addEventListener("input", onSearch);
 probe.addEventListener("submit", (event) => {
   event.preventDefault();

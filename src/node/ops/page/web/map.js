@@ -10,6 +10,7 @@ const TROUBLES = [
   { kind: "lost", sign: "✕ ", words: ", cannot be reached" },
   { kind: "away", sign: "… ", words: ", is away within its grace period" },
   { kind: "critical", sign: "! ", words: ", has a critical problem" },
+  { kind: "no-path", sign: "⊘ ", words: ", the tenant has no path from here" },
 ];
 
 /**
@@ -26,16 +27,23 @@ export function mapCard(fabric, own, find, width) {
   const reachable = new Set(fabric.brokers.filter((broker) => broker.reachable).map((broker) => broker.name));
   const away = new Set(fabric.brokers.filter((broker) => broker.is_away && !broker.is_critical).map((broker) => broker.name));
   const critical = new Set(fabric.brokers.filter((broker) => broker.is_critical).map((broker) => broker.name));
+  const { highlight } = fabric;
+  // Only the name of a broker has a slash, so one set can hold both kinds.
+  const carriers = new Set(highlight && [...highlight.brokers, ...highlight.edges]);
+  const withoutPath = new Set(highlight?.without_path);
+  const emphasis = (/** @type {string} */ name) => highlight !== null && (carriers.has(name) ? "carries" : "faded");
 
   // Failures are drawn last, so that nothing covers them.
   const edges = fabric.edges.toSorted((one, other) => Number(one.state !== "up") - Number(other.state !== "up")).map((edge) => {
     const [one, other] = edge.ends.map((end) => boxes.get(end));
-    return one && other ? drawEdge(edge, picture.wire(one, other), isFound(edge.name, ...edge.ends)) : null;
+    const marks = [isFound(edge.name, ...edge.ends) && "found", emphasis(edge.name)].filter((name) => name !== false);
+    return one && other ? drawEdge(edge, picture.wire(one, other), marks) : null;
   });
   const brokers = picture.boxes.map((box) => {
     const absence = away.has(box.name) ? "away" : "lost";
     const trouble = reachable.has(box.name) ? critical.has(box.name) && "critical" : absence;
-    const classes = ["broker", box.name === own && "own", trouble, isFound(box.name) && "found"];
+    const marks = [isFound(box.name) && "found", emphasis(box.name), withoutPath.has(box.name) && "no-path"];
+    const classes = ["broker", box.name === own && "own", trouble, ...marks];
     return drawBroker(box, picture.size.box, classes.filter((name) => name !== false));
   });
 
@@ -43,15 +51,26 @@ export function mapCard(fabric, own, find, width) {
   return html(
     "section",
     { class: "card" },
-    html("div", { class: "heading" }, html("h2", {}, "Fabric"), legend(fabric.brokers.length - boxes.size)),
+    html("div", { class: "heading" }, html("h2", {}, "Fabric"), legend(fabric.brokers.length - boxes.size, highlight), selector(fabric.tenants)),
     svg("svg", { id: "map", class: picture.size.name, viewBox, role: "group", "aria-label": "Map" }, ...edges, ...brokers),
   );
 }
 
-/** @param {number} hidden */
-function legend(hidden) {
+/** @param {string[]} tenants */
+function selector(tenants) {
+  const options = tenants.map((tenant) => html("option", { value: tenant }, tenant));
+  return html("select", { id: "tenant", "aria-label": "Tenant to highlight" }, html("option", { value: "" }, "All tenants"), ...options);
+}
+
+/**
+ * @param {number} hidden
+ * @param {Fabric["highlight"]} highlight
+ */
+function legend(hidden, highlight) {
   const entry = (/** @type {string} */ kind, /** @type {string} */ text) => html("span", {}, html("i", { class: kind }), text);
   const entries = [entry("own", "this broker"), entry("up", "up"), entry("full", "full"), entry("down", "down")];
+  if (highlight?.without_path.length) entries.unshift(html("span", {}, "⊘ no path from here"));
+  if (highlight) entries.unshift(entry("carries", "may carry the tenant"));
   const rest = hidden > 0 && html("span", {}, `${count(hidden)} distant brokers are only in the table`);
   return html("div", { class: "map-legend quiet" }, ...entries, entry("unknown", "unknown"), rest);
 }
@@ -59,14 +78,14 @@ function legend(hidden) {
 /**
  * @param {Edge} edge
  * @param {import("./picture.js").Wire} wire
- * @param {boolean} isFound
+ * @param {string[]} marks Further classes.
  */
-function drawEdge({ name, state, bytes_per_s }, { path, label }, isFound) {
+function drawEdge({ name, state, bytes_per_s }, { path, label }, marks) {
   const kind = ["up", "full", "unknown"].includes(state) ? state : "down";
   const figure = state === "up" && bytes_per_s !== null ? bytesPerSecond(bytes_per_s) : state;
   return svg(
     "g",
-    { class: `edge ${kind}${isFound ? " found" : ""}` },
+    { class: ["edge", kind, ...marks].join(" "), "data-edge": name },
     svg("title", {}, `${name}: ${state}`),
     svg("path", { d: path }),
     label && svg("text", { x: label.x, y: label.y - 8 }, cut(name)),

@@ -23,6 +23,7 @@ export function way(step) {
       const queued = queued_bytes > 0 ? ` ${bytes(queued_bytes)} wait before it.` : "";
       return branch("good", "edge", `${edge} carries it${is_relay ? " sealed" : ""} to ${to}${behind}.${queued}`);
     }),
+    ...step.queues.map(({ text }) => branch("warning", "queue", text)),
   ];
   const similar = step.similar.map((filter) => html("code", {}, filter));
   const command = `glocal trace --class ${step.class} -- '${step.subject.replaceAll("'", "'\\''")}'`;

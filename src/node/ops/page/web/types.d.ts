@@ -63,6 +63,10 @@ interface Chart {
 interface Fabric {
   brokers: { name: string; reachable: boolean; is_away: boolean; is_critical: boolean }[];
   edges: Edge[];
+  /** Tenants that can be selected. */
+  tenants: string[];
+  /** Null unless a tenant is selected. */
+  highlight: { tenant: string; brokers: string[]; edges: string[]; without_path: string[] } | null;
 }
 
 interface Edge {
@@ -82,6 +86,8 @@ interface Table {
   rows: Row[];
   /** Only the table of devices has these. */
   holders?: Table;
+  /** Only the table of edges has these. */
+  shares?: Table;
 }
 
 /** Search, order and length of a table. */
@@ -104,6 +110,7 @@ interface Step {
   site?: string | null;
   is_request: boolean;
   onward: { edge: string; to: string; is_relay: boolean; targets: string[]; queued_bytes: number }[];
+  queues: { edge: string | null; delay_ms: number; text: string }[];
   stops: { cause: string; text: string }[];
   similar: string[];
   notes: string[];

@@ -1,0 +1,24 @@
+//! Reads the state of an edge's queues for reports. The scheduler itself needs none of this.
+
+use super::Hdwrr;
+use crate::keys::TenantKey;
+use crate::name::Class;
+use crate::time::Time;
+
+impl Hdwrr {
+    /// Returns each tenant with queued frames, and the time at which its oldest one was queued, in any order.
+    pub fn waiting_since(&self) -> impl Iterator<Item = (TenantKey, Time)> {
+        self.flows.iter().filter_map(|(tenant, flow)| {
+            let oldest = Class::ALL.into_iter().filter_map(|class| flow.lanes.lane(class).since()).min()?;
+            Some((*tenant, oldest))
+        })
+    }
+
+    /// Returns true if three quarters of the limit for all lanes are used, and three quarters of the tenant's part of
+    /// it. The tenant can then lose frames although none of its lanes is full.
+    #[must_use]
+    pub fn fills_its_part(&self, tenant: TenantKey) -> bool {
+        let is_edge_full = self.sums.held > self.config.held_bytes_max / 4 * 3;
+        is_edge_full && self.flows.get(&tenant).is_some_and(|flow| self.is_above_part(tenant, flow.held / 3))
+    }
+}

@@ -1,0 +1,41 @@
+//! Finds the brokers and edges that may carry the tenant that is selected on the dashboard's map.
+
+use glocal_core::mesh::reachability::{Graph, brokers_of};
+use serde_json::{Value, json};
+
+use super::table::{Query, first_by};
+use crate::context::Context;
+
+/// Number of tenants that the map offers. The operator selects another one by searching for its id.
+const CHOICES_MAX: usize = 200;
+
+/// Returns the ids of the tenants that can be selected.
+pub(super) fn choices(context: &Context, query: &Query) -> Value {
+    let tenants = context.shared.tenants();
+    let mut ids = first_by(tenants.iter().map(|tenant| tenant.id().as_str()), CHOICES_MAX, Ord::cmp);
+    for named in [query.tenant.as_str(), query.find.as_str()] {
+        if tenants.by_id(named).is_some() && !ids.contains(&named) {
+            ids.insert(0, named);
+        }
+    }
+    json!(ids)
+}
+
+/// Returns the tenant's brokers and edges by the bundle, or `null` if this broker has no such tenant. `without_path` has
+/// those of its brokers that the bundle does not connect to this one.
+pub(super) fn of_tenant(context: &Context, tenant: &str) -> Value {
+    let trust = context.trust();
+    let bundle = trust.bundle();
+    let Some(section) = bundle.section(tenant) else { return Value::Null };
+    let own = &context.shared.node;
+    let brokers = brokers_of(bundle.head(), section);
+    let reachable = Graph::of_tenant(bundle.head(), section).reachable_from(own);
+    // A controller also knows the tenants that it does not carry. No path is missing then.
+    let without_path = brokers.difference(&reachable).filter(|_| brokers.contains(own));
+    json!({
+        "tenant": tenant,
+        "brokers": Vec::from_iter(brokers.iter().map(ToString::to_string)),
+        "edges": Vec::from_iter(section.edges.iter().map(ToString::to_string)),
+        "without_path": Vec::from_iter(without_path.map(ToString::to_string)),
+    })
+}
