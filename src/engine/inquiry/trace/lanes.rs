@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use glocal_core::limits::LIVE_AGE_MS_MAX;
-use glocal_core::mesh::routes::{BrokerIndex, EdgeTargets};
+use glocal_core::mesh::routes::EdgeTargets;
 use glocal_core::name::Class;
 use glocal_core::queue::sched::Backlog;
 use glocal_core::text::BitRate;
