@@ -1,6 +1,6 @@
 //! Finds the brokers and edges that may carry the tenant that is selected on the dashboard's map.
 
-use glocal_core::mesh::reachability::{Graph, brokers_of};
+use glocal_core::mesh::reachability::{Graph, brokers_of, edges_of};
 use serde_json::{Value, json};
 
 use super::table::{Query, first_by};
@@ -28,7 +28,9 @@ pub(super) fn of_tenant(context: &Context, tenant: &str) -> Value {
     let bundle = trust.bundle();
     let Some(section) = bundle.section(tenant) else { return Value::Null };
     let own = &context.shared.node;
-    let brokers = brokers_of(bundle.head(), section);
+    let mut brokers = brokers_of(bundle.head(), section);
+    // The relays of a sealed tenant have none of its sessions, but they carry it.
+    brokers.extend(edges_of(bundle.head(), section).flat_map(|edge| [&edge.a, &edge.b]));
     let reachable = Graph::of_tenant(bundle.head(), section).reachable_from(own);
     // A controller also knows the tenants that it does not carry. No path is missing then.
     let without_path = brokers.difference(&reachable).filter(|_| brokers.contains(own));
