@@ -38,7 +38,18 @@ const NEWER_KEYS: [(Release, &[&str]); 5] = [
     ((0, 7), &["edge.metered", "grant.topic", "leaf_days_max", "mqtt", "rule.topic", "tenant.compress", "tenant.mqtt"]),
     ((0, 8), &["tenant.unlisted"]),
     ((0, 9), &["tenant.confine_sites"]),
-    ((0, 10), &["edge.accept_rate", "edge.dial_rate", "edge.metric", "edge.rate", "edge.tenant_rate"]),
+    (
+        (0, 10),
+        &[
+            "edge.accept_rate",
+            "edge.dial_rate",
+            "edge.metric",
+            "edge.rate",
+            "edge.tenant_rate",
+            "grace_period",
+            "node.grace_period",
+        ],
+    ),
 ];
 
 impl Control {
