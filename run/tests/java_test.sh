@@ -4,7 +4,6 @@
 #
 # tier: complete
 # needs: java jq openssl faketime
-# release: parallel
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
@@ -17,8 +16,8 @@ KEYS=$(home_of app)/contexts/keys/app
 PORT=$(free_broker_port)
 NATS_PORT=$((PORT + 2))
 ENROLL_PORT=$((PORT + 3))
+HTTP_PORT=$((PORT + 4))
 JAVA=(java -XX:TieredStopAtLevel=1 -cp "$MESH_DIR/classes")
-SERIALS=(Serials "$KEYS" "$ENROLL_PORT" "$NATS_PORT")
 
 serial() { openssl x509 -noout -serial | sed 's/^serial=0*//'; }
 current_serial() { serial <"$KEYS/agent.pem"; }
@@ -39,7 +38,7 @@ connects_with_stores() {
     password=$(<"$RUN/password")
     presented=$("${JAVA[@]}" "-Djavax.net.ssl.keyStore=$KEYS/agent.p12" "-Djavax.net.ssl.keyStorePassword=$password" \
         "-Djavax.net.ssl.trustStore=$KEYS/root.p12" "-Djavax.net.ssl.trustStorePassword=$password" \
-        "${SERIALS[@]}" default <<<connect) || return 1
+        Serials "$HTTP_PORT" default <<<connect) || return 1
     same "$presented" "$(current_serial)"
 }
 
@@ -54,7 +53,7 @@ connect_renew_connect() {
 }
 
 example_follows_renewal() {
-    connect_renew_connect | "${JAVA[@]}" "${SERIALS[@]}" example >"$RUN/presented" || return 1
+    connect_renew_connect | "${JAVA[@]}" Serials "$HTTP_PORT" example "$KEYS" >"$RUN/presented" || return 1
     diff "$RUN/wanted" "$RUN/presented" && same "$(sort -u "$RUN/presented" | wc -l)" 2
 }
 
@@ -74,12 +73,13 @@ when_due() {
     "$@"
 }
 
-java_with_tls12() { "${JAVA[@]}" "${SERIALS[@]}" tls12 <<<connect; }
+java_with_tls12() { "${JAVA[@]}" Serials "$HTTP_PORT" tls12 <<<connect; }
 openssl_with_tls12() { openssl s_client -tls1_2 -connect "127.0.0.1:$1" </dev/null; }
 
 must 'the example compiles for Java 11' javac --release 11 -Xlint:all,-options -Werror -d "$MESH_DIR/classes" \
     "$REPO/docs/examples/GlocalTls.java" "$REPO/tests/clients/java/Serials.java"
-must 'hq starts' start_broker hq init --host 127.0.0.1 --tenant acme --port "$PORT" --nats-port "$NATS_PORT" --enroll-port "$ENROLL_PORT"
+must 'hq starts' start_broker hq init --host 127.0.0.1 --tenant acme --port "$PORT" --nats-port "$NATS_PORT" \
+    --enroll-port "$ENROLL_PORT" --http-port "$HTTP_PORT"
 (umask 077 && say changeit >"$RUN/password")
 TOKEN=$(agent_token acme/hq/app)
 
@@ -90,7 +90,11 @@ must 'the token still works' join_with "$TOKEN" app --form pkcs12 --password-fil
 check 'the result names the key store' same "$(joined app form_files)" "$KEYS/agent.p12"
 check 'only its owner can read it' same "$(stat -c %a "$KEYS/agent.p12")" 600
 check 'Java connects with the stores' connects_with_stores
-check 'the example connects' exits_with 0 'TLSv1.3: the broker accepts this client' "${JAVA[@]}" "${SERIALS[@]}" main
+# The NATS port allows 2 s for a handshake, which a new JVM can exceed on a busy machine.
+if checks_bounds; then
+    check 'the example connects to the NATS port' exits_with 0 'TLSv1.3: the broker accepts this client' \
+        "${JAVA[@]}" GlocalTls "$KEYS" 127.0.0.1 "$NATS_PORT"
+fi
 check 'a repeated join adds a form' exits_with 0 agent.der on app join "$TOKEN" --form der
 
 say '── renewals'

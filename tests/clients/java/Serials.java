@@ -1,50 +1,47 @@
-// Connects to a NATS port once for each line of input, always with the same SSLContext, and prints the serial number of
+// Connects to an HTTP port once for each line of input, always with the same SSLContext, and prints the serial number of
 // the certificate that it has presented.
 //
-// usage: java Serials FOLDER ENROLL_PORT NATS_PORT MODE
-//   example   the context of docs/examples/GlocalTls.java
-//   default   the key stores that the properties javax.net.ssl.* name
-//   tls12     the protocol that the keystore options of the NATS client select
-//   main      only runs the example's own connection test
+// usage: java Serials PORT example FOLDER    the context of docs/examples/GlocalTls.java
+//        java Serials PORT default           the key stores that the properties javax.net.ssl.* name
+//        java Serials PORT tls12             the protocol that the keystore options of the NATS client select
 
+import java.io.IOException;
+import java.net.Proxy;
+import java.net.URI;
 import java.nio.file.Path;
 import java.security.cert.X509Certificate;
 import java.util.Scanner;
+import javax.net.ssl.HttpsURLConnection;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLSession;
-import javax.net.ssl.SSLSocket;
 
 public class Serials {
     public static void main(String[] arguments) throws Exception {
-        Path folder = Path.of(arguments[0]);
-        String natsPort = arguments[2];
-        String mode = arguments[3];
-        warmUp(folder, Integer.parseInt(arguments[1]));
-        if (mode.equals("main")) {
-            GlocalTls.main(new String[] {folder.toString(), "127.0.0.1", natsPort});
-            return;
-        }
-        SSLContext context = context(mode, folder);
+        SSLContext context = context(arguments);
         Scanner input = new Scanner(System.in);
         while (input.hasNextLine()) {
             input.nextLine();
-            SSLSession session = GlocalTls.ping(context, "127.0.0.1", Integer.parseInt(natsPort));
-            X509Certificate leaf = (X509Certificate) session.getLocalCertificates()[0];
+            X509Certificate leaf = connect(context, arguments[0]);
             System.out.printf("%X%n", leaf.getSerialNumber());
         }
     }
 
-    /** Loads the classes of TLS. On a busy machine, that takes longer than the NATS port allows for a handshake. */
-    private static void warmUp(Path folder, int port) throws Exception {
-        try (SSLSocket socket = (SSLSocket) GlocalTls.context(folder).getSocketFactory().createSocket("127.0.0.1", port)) {
-            socket.startHandshake();
+    private static X509Certificate connect(SSLContext context, String port) throws IOException {
+        URI streams = URI.create("https://127.0.0.1:" + port + "/v1/streams");
+        HttpsURLConnection connection = (HttpsURLConnection) streams.toURL().openConnection(Proxy.NO_PROXY);
+        connection.setSSLSocketFactory(context.getSocketFactory());
+        connection.connect();
+        X509Certificate leaf = (X509Certificate) connection.getLocalCertificates()[0];
+        if (connection.getResponseCode() != 200) {
+            throw new IOException("status " + connection.getResponseCode());
         }
+        connection.disconnect();
+        return leaf;
     }
 
-    private static SSLContext context(String mode, Path folder) throws Exception {
-        switch (mode) {
+    private static SSLContext context(String[] arguments) throws Exception {
+        switch (arguments[1]) {
             case "example":
-                return GlocalTls.context(folder);
+                return GlocalTls.context(Path.of(arguments[2]));
             case "default":
                 return SSLContext.getDefault();
             case "tls12":
@@ -52,7 +49,7 @@ public class Serials {
                 context.init(null, null, null);
                 return context;
             default:
-                throw new IllegalArgumentException(mode);
+                throw new IllegalArgumentException(arguments[1]);
         }
     }
 }
