@@ -14,6 +14,7 @@ temporary_hosts quarantine
 RUN=$MESH_DIR/run
 KEY=(--key-file "$RUN/backup.key")
 
+allow() { printf '[[rule]]\nregion = "plant"\neffect = "allow"\naccess = "%s"\nfilter = "%s"\n' "$1" "$2"; }
 apply() { on hq tenant apply "$RUN/$1.toml" --yes --wait 20s; }
 home_has() { on hq stream get readings --subject 'readings.plant.>' --raw | grep -x "$1"; }
 flows() { on press pub readings.plant.press.x "$1" && eventually 30 home_has "$1"; }
@@ -24,8 +25,8 @@ release() { on hq stream redrive readings --quarantine --json; }
 warnings_are() { same "$(on hq status --json | jq '[.problems[] | select(.reason == "quarantined")] | length')" "$1"; }
 says() { grep -E -- "$1" <<<"$("${@:2}" 2>&1)"; }
 old_readings() { on hq stream get readings --subject readings.old --json --count 100000 "$@"; }
-has_old_reading() { test -n "$(old_readings)"; }
-identities() { jq -c '[.origin.id, .sender, .headers["Glocal-Sender"], .payload]' | sort; }
+has_later_readings() { on hq stream info readings --json | jq -e '.state.messages > 256'; }
+identities() { jq -c '[.origin.id, (.headers[] | select(.[0] == "Glocal-Sender")), .payload]' | sort; }
 restore_home() { on hq stream import acme "$RUN/$1.streams" "${KEY[@]}" --replace; }
 
 # Publishes 30 readings a second until the site refuses one.
@@ -35,13 +36,9 @@ publish_old_readings() {
 }
 
 must 'the controller starts' start_controller acme
-on hq tenant example >"$RUN/narrow.toml"
-cat "$RUN/narrow.toml" - >"$RUN/wide.toml" <<'END'
-[[rule]]
-effect = "allow"
-access = "write"
-topic = "readings/old"
-END
+# The device reads the acknowledgements of 'stream put'.
+{ on hq tenant example && allow read '_INBOX.>'; } >"$RUN/narrow.toml"
+{ cat "$RUN/narrow.toml" && allow write readings.old; } >"$RUN/wide.toml"
 sed '/^quarantine/d' "$RUN/wide.toml" >"$RUN/earlier.toml"
 must 'a file without the setting applies' eventually 20 apply earlier
 check 'the apply recommends the setting' says 'replication into readings; .* quarantine = ' apply earlier
@@ -52,10 +49,10 @@ must 'the setting is applied' eventually 30 apply wide
 must 'the reader has a consumer' on hq stream create readings --update --consumer python
 must 'the home is backed up' on hq stream export acme "$RUN/empty.streams" "${KEY[@]}"
 
+must 'a whole page of readings is stored' on press stream put readings.old --lines < <(seq 1001 1256)
 publish_old_readings >"$RUN/publisher.out" 2>&1 &
 publisher=$!
-must 'readings arrive' eventually 20 has_old_reading
-must 'more than one page of them is stored' on press stream put readings.old --lines < <(seq 1001 1300)
+must 'readings arrive' eventually 20 has_later_readings
 must 'their rule is removed under traffic' apply narrow
 wait "$publisher" || true
 check 'the other readings go on' flows after-removal
@@ -69,7 +66,7 @@ check 'all forbidden ones are set aside' holds "$count"
 check 'status warns' eventually 30 warnings_are 1
 check 'its check passes' on hq status --check
 check 'a metric counts them' eventually 20 metric_is hq "$count" glocal_stream_copy_quarantined
-check 'the list has the reason' says '^plant .*readings.old .*may not write' on hq stream dead readings --quarantine
+check 'the list has the reason' says '^plant.*readings.old.*may not write' on hq stream dead readings --quarantine
 check 'the reader cannot list them' fails_with 'rules must allow' on reader stream dead readings --quarantine
 check 'a release without the rule fails' fails_with "may not write the subject \\($count\\)" release
 check 'a readable export names what it lacks' says 'in its quarantine' on hq export "$RUN/export"
@@ -86,8 +83,7 @@ check 'each is stored once, with its identity and sender' same "$(old_readings |
 
 must "the site's stream gets another subject" \
     on hq stream create readings --site plant --update --no-at-sites --subject 'readings.>' --subject alarms
-printf '[[rule]]\neffect = "allow"\naccess = "write"\ntopic = "alarms"\n' >"$RUN/alarms.rule"
-on hq tenant show | cat - "$RUN/alarms.rule" >"$RUN/alarms.toml"
+{ on hq tenant show && allow write alarms; } >"$RUN/alarms.toml"
 must 'its devices may write that' apply alarms
 must 'it stores such a message' on press stream put alarms foreign
 check 'the other readings go on' flows after-foreign

@@ -35,7 +35,7 @@ OF_THIEF=${EARLIER_BIN:-$MESH_BIN}
 home_has() { on hq stream get readings --raw | grep -x "$1"; }
 has_heard() { grep -- "$2" "$MESH_DIR/run/$1.out"; }
 has_not_heard() { finds_none -- "$2" "$MESH_DIR/run/$1.out"; }
-is_set_aside() { on hq stream dead readings --quarantine | grep "may not write.* $1"; }
+is_set_aside() { on hq stream dead readings --quarantine | grep "may not write.*$1"; }
 is_stopped() { grep "the site 'plant' is confined" <<<"$(on hq stream info readings --json)"; }
 fails() { ! "$@"; }
 speed_is() { same "$(on hq kv get config speed --raw "${@:2}")" "$1"; }

@@ -269,7 +269,7 @@ fn a_wider_filter_gives_no_listener_what_it_may_not_read() {
         home.rights = Arc::new(All);
         configure(&mut home, "c", json!({ "filter_subject": "q.*", "deliver_policy": "new" }));
         let answers = home.send("q.secret", "", "secret");
-        assert_eq!(FIRST.got(&answers), ["NATS/1.0 403 Permission Denied: this client may not read message 1"]);
+        assert_eq!(FIRST.got(&answers), ["NATS/1.0 403 Permission Denied: this client may not read message 3"]);
         assert_eq!(SECOND.got(&answers), ["secret"]);
     }
 }
