@@ -20,7 +20,7 @@ home_has() { on hq stream get readings --subject 'readings.plant.>' --raw | grep
 flows() { on press pub readings.plant.press.x "$1" && eventually 30 home_has "$1"; }
 held() { on hq stream info readings --json | jq '[.quarantine[]?.messages] | add // 0'; }
 holds() { same "$(held)" "$1"; }
-listed() { on hq stream dead readings --quarantine --json --count 100000 "$@"; }
+listed() { on hq stream dead readings --quarantine --json --count 100000; }
 release() { on hq stream redrive readings --quarantine --json; }
 warnings_are() { same "$(on hq status --json | jq '[.problems[] | select(.reason == "quarantined")] | length')" "$1"; }
 says() { grep -E -- "$1" <<<"$("${@:2}" 2>&1)"; }

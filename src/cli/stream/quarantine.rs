@@ -135,6 +135,11 @@ impl Selected<'_> {
             let body = json!({ "site": self.site, "filter": self.filter, "cursor": cursor });
             let answer = match home.streams.api(&request, body).await {
                 Ok(answer) => answer,
+                Err(error) if error.kind() == Some(ErrorKind::UnknownSite) && self.site.is_some() => {
+                    let hint =
+                        "check --from; 'glocal stream info' names the sites that have messages in the quarantine";
+                    return Err(with_hint(anyhow!("{}: {error}", self.title()), hint));
+                }
                 Err(error) => {
                     if error.kind() == Some(ErrorKind::BadRequest) {
                         check_support(home).await?;
