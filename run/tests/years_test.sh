@@ -29,7 +29,7 @@ MESH_BIN names another binary than target/release/glocal. It must not be static.
 END
 }
 
-SHORT_STORY=ask_nobody,change_file,cut:west,jump,order:west,repair,fill_quota:north,repair,remove_store:south
+SHORT_STORY=ask_nobody,delete_after_wrong_clock:east,change_file,cut:west,jump,order:west,repair,fill_quota:north,repair,remove_store:south
 SHORT_STORY+=,remove_rule_in_cut:west,send_bad_rows,repair,repair,break_database:sequence,repair
 SHORT_STORY+=,flood,allow_long_cuts,jump,renew_devices,revoke_device
 SEEDS=$TEST_SEED..$TEST_SEED

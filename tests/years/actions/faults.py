@@ -1,9 +1,11 @@
 """Faults, and their repair. A host has one fault at a time, and the fabric two."""
 
+from support.verdicts import same
+
 from years.actions import action, begin, forward, rules
 from years.actions.files import set_in_plan
 from years.books import TENANTS, TENANTS_AT
-from years.clock import DAY, MINUTE
+from years.clock import DAY, MINUTE, date_of
 from years.machines import HUB, RELAY
 from years.world import CONTEXT_OF
 
@@ -116,6 +118,32 @@ async def set_clock_days_off(world, site):
     error_seconds = world.chance.choice([-3, 3]) * DAY
     await set_clock(world, site, error_seconds)
     begin(world, "clock", site, ABSENCE_DAYS_MAX, error_seconds=error_seconds)
+
+
+@action(0, lambda books: [] if books.faults or books.storeless else books.groups())
+async def delete_after_wrong_clock(world, store):
+    """A clock is ahead for some seconds, and data is deleted on that day. The tenant must have little other data."""
+    tenant, site = store
+    await world.do(f"truncate -s {ARCHIVE_BYTES} archive && on hq kv create archive {at_store(*store)}")
+    await world.do(f"on hq kv put archive old --file archive {at_store(*store)}")
+    world.books.count_publish(HUB, tenant, bytes(ARCHIVE_BYTES), is_sure=True)
+    for error_seconds in (18 * DAY, 0):
+        await set_clock(world, site, error_seconds)
+        await world.pass_time(10)
+    await world.settle()
+    await world.do(f"on hq kv delete --bucket archive --yes {at_store(*store)} && on {site} stop")
+    first_day = world.clock.today()
+    await world.jump(3)
+    await world.do(f"on {site} start")
+    world.books.end("off", site)
+
+    async def only_that_day_is_billed():
+        days = f"--from {date_of(first_day)} --to {date_of(first_day + 20)}"
+        rows = (await world.ask(f"on hq usage {days} --by day --json")).json()["rows"]
+        billed = [row["day"] for row in rows if row["tenant"] == tenant and row["stored_byte_days"] >= ARCHIVE_BYTES]
+        same(billed, [date_of(first_day)], "the days with the deleted data")
+
+    await world.eventually(only_that_day_is_billed)
 
 
 @action(0, lambda books: books.faults)
