@@ -22,6 +22,8 @@ use crate::route::FabricTenant;
 const PULL_BUFFER_BYTES: usize = MAX_PAYLOAD_BYTES_CEILING as usize * 17 / 8;
 /// Silence after which the source's broker gets a ping. It answers each pull sooner.
 const SOURCE_SILENCE: Duration = Duration::from_secs(5);
+/// Interval at which a connection looks for a renewed certificate.
+const RENEWAL_CHECK: Duration = Duration::from_secs(30);
 /// Pauses between two attempts.
 const BACKOFF: Backoff<Duration> =
     Backoff { first: Duration::from_millis(CLIENT_REDIAL_MS_MIN), longest: Duration::from_secs(2) };
@@ -122,8 +124,12 @@ impl<'l> End<'l> {
             return Err(Problem::new(cause, "restore the context, or start the command again"));
         }
         self.place.replace(place);
+        let certificate = certificate_of(&options);
         match Client::connect(options.clone()).await {
-            Ok(client) => Ok(client),
+            Ok(client) => {
+                tokio::spawn(close_after_renewal(client.clone(), options, certificate));
+                Ok(client)
+            }
             Err(error) => Err(self.host.after_refusal(&self.context, &options, error).await),
         }
     }
@@ -138,6 +144,21 @@ impl Pauses {
     pub(crate) const fn reset(&mut self) {
         self.0 = Duration::ZERO;
     }
+}
+
+/// Closes a connection once its certificate is replaced, so that the next one uses the new one. Otherwise the broker would warn of the
+/// old certificate for weeks.
+async fn close_after_renewal(client: Client, options: ConnectOptions, used: Option<Vec<u8>>) {
+    while tokio::time::timeout(RENEWAL_CHECK, client.closed()).await.is_err() {
+        let present = certificate_of(&options);
+        if present.is_some() && present != used {
+            client.close().await;
+        }
+    }
+}
+
+fn certificate_of(options: &ConnectOptions) -> Option<Vec<u8>> {
+    options.identity.as_ref()?.chain().ok()?.into_iter().next()
 }
 
 fn load(host: &dyn Host, context: &str, side: Side) -> Result<ConnectOptions, Problem> {
