@@ -89,7 +89,7 @@ pub(super) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode
         );
     }
     if survey.more_tenants > 0 {
-        complain("note", &format!("{} quieter tenants were not asked; name one with --tenant", survey.more_tenants));
+        complain("note", &format!("{} further tenants were not asked; name one with --tenant", survey.more_tenants));
     }
     let is_whole = survey.silent.is_empty() && survey.report.silent_stores.is_empty();
     printed.map(|code| if is_whole { code } else { ExitCode::FAILURE })

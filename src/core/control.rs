@@ -89,7 +89,7 @@ pub struct Control {
     routing: Routing,
     /// Epoch and version of the bundle in force.
     version: (u64, u64),
-    /// Tenants whose edges this bundle has changed. Their lists are sent again to peers that take the bundle later.
+    /// Tenants whose paths this bundle has changed. Their lists are sent again to peers that take the bundle later.
     recarried: BTreeSet<TenantKey>,
     /// Tenants whose routes have changed since the last call of [`Self::take_rerouted`].
     rerouted: BTreeSet<TenantKey>,

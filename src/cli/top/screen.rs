@@ -158,7 +158,7 @@ impl Screen {
             texts.push(format!("these are the first {} of {length}; --limit shows more", self.rows().len()));
         }
         if self.survey.more_tenants > 0 {
-            texts.push(format!("{} quieter tenants are not asked; name one with --tenant", self.survey.more_tenants));
+            texts.push(format!("{} further tenants are not asked; name one with --tenant", self.survey.more_tenants));
         }
         texts
     }

@@ -77,6 +77,8 @@ impl Control {
             self.mesh.tables.empty(tenant);
         }
         self.presence.keep_exclusions(&self.mesh.carried);
+        let released = self.released_tenants();
+        self.recarried.extend(released);
         self.reroute();
         for edge in keys {
             self.presence.announce_exclusions(&self.mesh, edge);
@@ -130,6 +132,22 @@ impl Control {
         for tenant in self.recarried.iter().filter(|tenant| sends.contains(**tenant)) {
             self.presence.send_lists(&self.mesh, edge, *tenant, false);
         }
+    }
+
+    /// Returns the tenants whose routes confine a region that their new section does not. Paths through that region open,
+    /// as with a new edge.
+    fn released_tenants(&self) -> Vec<TenantKey> {
+        let mut released = Vec::new();
+        for tenant in self.mesh.tables.tenants.iter() {
+            let routes = self.mesh.tables.routes(tenant.key());
+            let Some(before) = routes.confined() else { continue };
+            let section = tenant.section();
+            let after = section.confined_regions();
+            if before.regions().values().any(|region| !after.contains(region)) {
+                released.push(tenant.key());
+            }
+        }
+        released
     }
 
     /// Adds new edges and takes down removed ones.

@@ -60,7 +60,7 @@ impl Confined {
     }
 
     /// Returns the region of each confined broker.
-    pub(super) const fn regions(&self) -> &BTreeMap<BrokerIndex, Label> {
+    pub(crate) const fn regions(&self) -> &BTreeMap<BrokerIndex, Label> {
         &self.regions
     }
 

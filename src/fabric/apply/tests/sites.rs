@@ -66,7 +66,6 @@ fn all_mistakes_of_sites_are_reported_with_their_lines() {
         ("", "p:8: tenant[0].site[0]: a site needs a home"),
         ("home = 'off'", "a site needs a home"),
         ("home = 'r/a'\nsealed_at = ['r/a']", "add it to sealed_at"),
-        ("home = ['r/db', 'r/lone']", "to its home 'r/lone'"),
     ] {
         let error = with(keys, &[("plant", "r/c")]).unwrap_err();
         assert!(error.contains(text), "{error}");
@@ -166,4 +165,9 @@ fn a_new_site_needs_a_path_to_its_home() {
     let plan = with("home = 'r/a'", &[("lone", "r/lone")]).unwrap();
     let refusal = fabric("home = 'r/a'").apply(&plan).unwrap_err().to_string();
     assert_eq!(refusal, "no path would lead from the site r/lone of 't' to its home r/a");
+
+    // Each broker of a cell can become the active one.
+    let cell = "home = ['r/db', 'r/lone']";
+    let refusal = fabric(cell).apply(&with(cell, &[("plant", "r/c")]).unwrap()).unwrap_err().to_string();
+    assert_eq!(refusal, "no path would lead from the site r/c of 't' to its home r/lone");
 }
