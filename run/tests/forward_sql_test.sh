@@ -12,10 +12,10 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/recovery.sh"
 source "$REPO/run/lib/postgres.sh"
 # shellcheck source=run/lib/machine.sh
 source "$REPO/run/lib/machine.sh"
-# shellcheck source=tests/forward/failures.sh
-source "$REPO/tests/forward/failures.sh"
-# shellcheck source=tests/forward/guest.sh
-source "$REPO/tests/forward/guest.sh"
+# shellcheck source=tests/forward/failures-lib.sh
+source "$REPO/tests/forward/failures-lib.sh"
+# shellcheck source=tests/forward/guest-lib.sh
+source "$REPO/tests/forward/guest-lib.sh"
 
 usage() {
     cat <<'END'
