@@ -141,7 +141,7 @@ pub(crate) struct Common {
 
 /// The role in which a command acts.
 pub(crate) enum Actor {
-    Operator(Control),
+    Operator(Box<Control>),
     Administrator(Box<glocal_client::ConnectOptions>),
 }
 
@@ -179,7 +179,7 @@ impl Actor {
             return Ok(Self::Administrator(Box::new(connect.options()?)));
         }
         match change.control() {
-            Ok(control) => Ok(Self::Operator(control)),
+            Ok(control) => Ok(Self::Operator(Box::new(control))),
             // Without a context, the missing controller is the more likely mistake.
             Err(error) => connect.options().map(|options| Self::Administrator(Box::new(options))).map_err(|_| error),
         }

@@ -74,9 +74,10 @@ fn overlap(section: &Section, regions: &[Label], rule: &AgentRule) -> Option<Str
         let is_of_other_site = place != region && (*place == any || regions.contains(place));
         is_of_other_site && Allowance::of(other, place).is_some_and(|theirs| theirs.intersects(own))
     };
-    let is_unbounded = own.to_string() == "*.>";
+    let subjects = own.to_string();
+    let is_unbounded = subjects == "*.>";
     let mut allowing = section.rules.iter().filter(|other| !other.deny && !other.is_for_replies());
-    (is_unbounded || allowing.any(is_reached)).then(|| format!("'{own}' in {region}"))
+    (is_unbounded || allowing.any(is_reached)).then(|| format!("'{subjects}' in {region}"))
 }
 
 fn is_shared_right(rule: &AgentRule) -> bool {

@@ -81,7 +81,7 @@ pub(crate) async fn keep_looking(context: Context) {
         }
     };
     let both = async { tokio::join!(looking, absences::keep_sampling(&context)) };
-    context.stop.run_until_cancelled(both).await;
+    context.stop.run_until_cancelled(Box::pin(both)).await;
 }
 
 /// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the broker ends.

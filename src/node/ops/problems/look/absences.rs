@@ -45,7 +45,7 @@ pub(super) async fn keep_sampling(context: &Context) {
             Ok(durable) => saved = durable,
             Err(_) if had_failed => {}
             Err(error) => {
-                tracing::warn!("absences are not saved, so a restart would extend their grace periods: {error}")
+                tracing::warn!("absences are not saved, so a restart would extend their grace periods: {error}");
             }
         }
     }
