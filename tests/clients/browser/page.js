@@ -249,7 +249,7 @@ await check("maps of a star, a ring and a tree of 100 brokers are readable", asy
   for (const [shape, parent] of Object.entries({ star: () => 0, ring: (n) => n - 1, tree: (n) => Math.floor((n - 1) / 9) })) {
     const brokers = Array.from({ length: 100 }, (_, n) => ({ name: name(n), reachable: true }));
     const edges = brokers.map((_, n) => ({ name: shape, ends: [name(n), name(n === 0 ? 99 : parent(n))], state: "up", bytes_per_s: null }));
-    await alter((json) => ({ ...JSON.parse(json), map: { brokers, edges } }));
+    await alter((json) => ({ ...JSON.parse(json), map: { brokers, edges, tenants: [], highlight: null } }));
     await page.keyboard.press("p");
     await page.keyboard.press("p");
     await page.locator("#map", { hasText: `${shape}: up` }).waitFor();

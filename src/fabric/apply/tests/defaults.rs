@@ -72,7 +72,7 @@ fn an_apply_names_the_changes_that_an_edited_file_keeps_out() {
     let changed = PLAN.replace("role = \"global\"", "role = \"global\"\nnats_port = 4222");
     let note = notes(&changed);
     assert!(note.contains(path) && note.contains("plan: nats_port = 4222, quic_port = 32011."), "{note}");
-    assert!(notes(&PLAN.replace("global-region-a", "renamed")).contains("[[edges]]"));
+    assert!(notes(&PLAN.replace("a-global", "renamed")).contains("[[edges]]"));
     assert!(notes(&format!("resigner = 'off'\n{PLAN}")).contains("no bundle_signing_key_file"));
     edit("quic_port = 1", "quic_port = 32011\nnats_port = 4222");
     assert_eq!(notes(&changed), "", "the change was made by hand");
