@@ -434,16 +434,20 @@ metric_at_least() {
     [ "$found" -ge "$wanted" ]
 }
 
-# no_losses NODE [TENANT]: the broker answers, and has counted no lost message. Some reasons of drops mean a duplicate, and
-# 'gone' a subscriber that has ended (docs/MONITORING.md#reasons-of-drops).
-no_losses() {
-    local page label=${2:+tenant=\"$2\"}
+# losses NODE: prints the counters of lost messages that are not zero, and fails if the broker does not answer. Some reasons
+# of drops mean a duplicate, and 'gone' a subscriber that has ended (docs/MONITORING.md#reasons-of-drops).
+losses() {
+    local page
     page=$(metrics_page "$1") || return 1
+    awk '/^glocal_(dropped|lost)_total/ && !/reason="(gone|early|repeat|unsaid)"/ && $NF > 0' <<<"$page"
+}
+
+# no_losses NODE [TENANT]: the broker answers, and has counted no lost message.
+no_losses() {
+    local counters
+    counters=$(losses "$1") || return 1
     plan_has_tenants "${2:+tenant=$2}" || return 1
-    awk -v label="$label" '
-        !/^glocal_(dropped|lost)_total/ || /reason="(gone|early|repeat|unsaid)"/ { next }
-        $NF > 0 && (label == "" || index($0, label)) { print; has_losses = 1 }
-        END { exit has_losses }' <<<"$page"
+    [ -z "$counters" ] || finds_none -F -- "${2:+tenant=\"$2\"}" <<<"$counters"
 }
 
 # edge_is_up NODE EDGE
