@@ -87,6 +87,7 @@ pub(super) const CELLS: &[Cell] = &[
     publish(&["Glocal-Dead-Subject: ~.secret"], OWNER_ONLY),
     request("<ack>", &["Glocal-Tell: stale"], "+ACK", ["ok", "silent"]),
     request("$JS.API.CONSUMER.MSG.NEXT.#.w", &["Glocal-Window: 1"], r#"{"no_wait":true}"#, ["404", "403"]),
+    request("$JS.API.CONSUMER.MSG.NEXT.#.w", &["Glocal-Forward-Note: none"], r#"{"no_wait":true}"#, ["404", "403"]),
     // A batch gives its messages no further right.
     publish(&[BATCH, FIRST, COMMIT], ["stored", "stored", "403"]),
     publish(&[BATCH, FIRST, COMMIT, "Nats-Rollup: all"], OWNER_ONLY),
@@ -151,6 +152,7 @@ pub(super) const CELLS: &[Cell] = &[
 const INERT: &[&str] = &[
     "Glocal-Changes: make",
     "Glocal-Class: ctrl",
+    "Glocal-Forward-Note: refused 23503",
     "Glocal-Header: Nats-Rollup: all",
     "Glocal-Headers-Dropped: true",
     "Glocal-Keys: all",
