@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
-use crate::limits::{CONFIG_FILTERS_MAX, RESERVE_PERIODS};
+use crate::limits::RESERVE_PERIODS;
 use crate::protocol::{Erased, Life, Lives, Mode};
 
 mod quarantine;
@@ -152,17 +152,6 @@ pub(crate) struct Defined {
     /// Subjects that the stream has had ever since all sites had confirmed it. It is `None` unless the subjects have changed since then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) steady_subjects: Option<Vec<String>>,
-    /// Subjects that the stream has lost, the latest first. The backlog of a site can still have their messages.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) former_subjects: Vec<String>,
-}
-
-impl Defined {
-    /// Remembers the subjects that an update removes.
-    pub(crate) fn note_subjects(&mut self, old: &[String], new: &[String]) {
-        let lost = old.iter().chain(&self.former_subjects).filter(|subject| !new.contains(subject));
-        self.former_subjects = lost.take(CONFIG_FILTERS_MAX).cloned().collect();
-    }
 }
 
 const fn is_zero(number: &u64) -> bool {

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Revocation, Section, Store, StreamTerms};
+use glocal_core::access::bundle::{Section, Store, StreamTerms};
 use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::stored::StoreState;
-use glocal_core::name::{NodeId, RawFilter, SiteName, TenantId};
+use glocal_core::name::{RawFilter, SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::session::home_port::Port;
@@ -127,11 +127,11 @@ impl Task {
         let own = self.store_in(&section).and_then(|store| store.site.cloned());
         let all = section.sites().iter().map(|site| site.name.clone()).collect();
         let trust = self.context.trust();
-        let revocations = &trust.bundle().head().revocations;
-        let brokers = section
-            .sites()
-            .iter()
-            .filter_map(|site| Some((site.name.as_str().to_owned(), site_broker(site.broker()?, revocations))));
+        let bundle = trust.bundle();
+        let brokers = section.sites().iter().filter_map(|site| {
+            let broker = SiteBroker::of(bundle.node(site.broker()?)?, &bundle.head().revocations);
+            Some((site.name.as_str().to_owned(), broker))
+        });
         Sites { own, all, confinement: section.confinement().map(Arc::new), brokers: brokers.collect() }
     }
 
@@ -276,14 +276,4 @@ impl Task {
             self.command(tenant, vec![Command::AwaitInterest { tenant, until }], Done::Announced(tenant, answers));
         }
     }
-}
-
-/// Returns the broker of a site with its latest revocation.
-fn site_broker(broker: &NodeId, revocations: &[Revocation]) -> SiteBroker {
-    let dates = revocations.iter().filter_map(|revocation| {
-        let Revocation::IssuedBefore { region, agent, before } = revocation else { return None };
-        let is_meant = region == broker.region() && agent.as_ref().is_none_or(|agent| agent == broker.agent());
-        is_meant.then_some(before.0)
-    });
-    SiteBroker { name: broker.to_string(), revoked_before: dates.max() }
 }

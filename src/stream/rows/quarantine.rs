@@ -1,5 +1,7 @@
 //! The stored facts about a quarantine, which holds the replicated messages that one stream has refused from one site.
 
+use glocal_core::access::bundle::{NodeEntry, Revocation};
+use glocal_core::hash::fnv1a;
 use serde::{Deserialize, Serialize};
 
 /// Marks a stream as a quarantine, and tells where its messages have come from.
@@ -22,4 +24,70 @@ pub struct SiteBroker {
     pub name: String,
     /// Time before which its certificates are revoked, in seconds since 1970.
     pub revoked_before: Option<i64>,
+    /// Hash of the serial numbers that its CAs have revoked, if there are any. Each of them may be the broker's.
+    pub revoked_serials: Option<u64>,
+}
+
+impl SiteBroker {
+    /// Returns a broker with the revocations that may hit it.
+    #[must_use]
+    pub fn of(entry: &NodeEntry, revocations: &[Revocation]) -> Self {
+        let node = &entry.node;
+        let mut broker = Self { name: node.to_string(), revoked_before: None, revoked_serials: None };
+        for revocation in revocations {
+            match revocation {
+                Revocation::IssuedBefore { region, agent, before } => {
+                    if region == node.region() && agent.as_ref().is_none_or(|agent| agent == node.agent()) {
+                        broker.revoked_before = broker.revoked_before.max(Some(before.0));
+                    }
+                }
+                Revocation::Serial { issuer, serial } => {
+                    if entry.issuers.contains(issuer) {
+                        // A sum does not depend on the order in the plan.
+                        let sum = broker.revoked_serials.get_or_insert(0);
+                        *sum = sum.wrapping_add(fnv1a(serial.iter().copied()));
+                    }
+                }
+            }
+        }
+        broker
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use glocal_core::access::bundle::ClientAddresses;
+    use glocal_core::access::identity::KeyId;
+    use glocal_core::name::{Label, NodeId, TenantId};
+    use glocal_core::time::UnixTime;
+
+    use super::*;
+
+    fn serial(issuer: u8, number: u8) -> Revocation {
+        Revocation::Serial { issuer: KeyId([issuer; 32]), serial: vec![number] }
+    }
+
+    fn by_date(region: &str, agent: Option<&str>) -> Revocation {
+        let agent = agent.map(|agent| Label::parse(agent).unwrap());
+        Revocation::IssuedBefore { region: Label::parse(region).unwrap(), agent, before: UnixTime(7) }
+    }
+
+    #[test]
+    fn only_a_revocation_that_may_hit_a_broker_changes_it() {
+        let entry = NodeEntry {
+            node: NodeId::parse("plant/b1").unwrap(),
+            tenant: TenantId::parse("operator").unwrap(),
+            issuers: vec![KeyId([1; 32])],
+            clients: ClientAddresses::default(),
+        };
+        let of = |revocations: &[Revocation]| SiteBroker::of(&entry, revocations);
+        let before = of(&[serial(1, 1)]);
+        for hit in [serial(1, 2), by_date("plant", None), by_date("plant", Some("b1"))] {
+            assert_ne!(of(&[serial(1, 1), hit]), before);
+        }
+        for miss in [serial(2, 2), by_date("mill", None), by_date("plant", Some("b2"))] {
+            assert_eq!(of(&[serial(1, 1), miss]), before);
+        }
+        assert_eq!(of(&[serial(1, 1), serial(1, 2)]), of(&[serial(1, 2), serial(1, 1)]));
+    }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::Region;
 use glocal_core::home::subject_takes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::name::{RawFilter, SiteName};
+use glocal_core::name::SiteName;
 use glocal_core::origin::{ORIGIN_HEADER, Stamp};
 use glocal_core::sender;
 
@@ -147,16 +147,9 @@ impl CopiesView<'_> {
 }
 
 /// Returns true if a stream at every site takes a subject from a confined one. Its readers need permissions only for
-/// its own subjects, so any other one could block them.
+/// its own subjects, so any other one could block them, also one that an update has just removed.
 fn collects(stream: &Stream, subject: &str) -> bool {
-    let Some(name) = literal(subject) else { return false };
-    if stream.subjects().iter().any(|own| subject_takes(own, name)) {
-        return true;
-    }
-    // Without a quarantine, each removal of a subject under traffic would stop the replication.
-    let defined = stream.row.defined.iter().filter(|_| stream.row.config.quarantine_bytes().is_none());
-    let mut former = defined.flat_map(|defined| &defined.former_subjects);
-    former.any(|text| RawFilter::parse(text.as_bytes()).is_ok_and(|former| subject_takes(&former, name)))
+    literal(subject).is_some_and(|name| stream.subjects().iter().any(|own| subject_takes(own, name)))
 }
 
 /// Returns headers whose origin, if they have one, names the confined `site` and a subject that its clients may write.

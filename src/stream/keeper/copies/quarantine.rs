@@ -61,7 +61,8 @@ impl Copies<'_> {
             site: site.to_owned(),
             broker: self.sites().brokers.get(site).cloned(),
         };
-        self.visit(self.catalog().quarantined.len());
+        // One scan finds the used capacity, and a second one the quarantine.
+        self.visit(2 * self.catalog().quarantined.len());
         self.check_quarantine_room(&wanted, message.size())?;
         let turn = match self.await_quarantine_turn(id, &message) {
             Ok(turn) => turn,
@@ -74,19 +75,23 @@ impl Copies<'_> {
 
     fn check_quarantine_room(&self, wanted: &Quarantine, bytes: u64) -> Result<(), ApiError> {
         let stream = self.catalog().stream(StreamId(wanted.stream))?;
-        let filled = |is_counted: &dyn Fn(&Quarantine) -> bool| -> u64 {
-            let counted = self.catalog().quarantines().filter(|(_, held, _)| is_counted(held));
-            bytes + counted.map(|(.., state)| state.bytes).sum::<u64>()
-        };
+        let (mut own_bytes, mut site_bytes, mut all_bytes) = (bytes, bytes, bytes);
+        for (_, held, state) in self.catalog().quarantines() {
+            all_bytes += state.bytes;
+            if held.site == wanted.site {
+                site_bytes += state.bytes;
+                own_bytes += if held.stream == wanted.stream { state.bytes } else { 0 };
+            }
+        }
         let quota_bytes = self.quota().bytes;
         let limit_bytes = stream.row.config.quarantine_bytes().unwrap_or(0);
         // A log that deletes old messages for the quota keeps that full for ever, and must not stop for it.
         let credit_bytes = if self.rolls(stream) { DEAD_LETTER_RESERVE_BYTES } else { 0 };
-        let limit = if filled(&|held| held.site == wanted.site && held.stream == wanted.stream) > limit_bytes {
+        let limit = if own_bytes > limit_bytes {
             format!("the stream's setting of {limit_bytes} bytes")
-        } else if filled(&|held| held.site == wanted.site) > quota_bytes / 100 * SITE_QUOTA_PERCENT {
+        } else if site_bytes > quota_bytes / 100 * SITE_QUOTA_PERCENT {
             format!("{SITE_QUOTA_PERCENT} % of the tenant's quota")
-        } else if filled(&|_| true) > quota_bytes / 100 * ALL_QUOTA_PERCENT {
+        } else if all_bytes > quota_bytes / 100 * ALL_QUOTA_PERCENT {
             format!("{ALL_QUOTA_PERCENT} % of the tenant's quota for all sites together")
         } else if self.used_bytes() + bytes > quota_bytes.saturating_add(credit_bytes) {
             "the tenant's quota".to_owned()

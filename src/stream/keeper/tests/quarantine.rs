@@ -114,8 +114,8 @@ fn the_home_takes_only_the_subjects_of_the_stream() {
 }
 
 #[test]
-fn a_subject_that_moves_during_an_outage_stops_nothing() {
-    for (limit_bytes, words) in [(0, ["moved a", ""]), (9000, ["a", "moved"])] {
+fn a_subject_that_moves_during_an_outage_never_enters_its_old_stream() {
+    for limit_bytes in [0, 9000] {
         let mut stores = collecting(limit_bytes);
         stores.cut = Some(PLANT);
         publish(&mut stores, PLANT, "r.plant.y", "moved");
@@ -125,14 +125,20 @@ fn a_subject_that_moves_during_an_outage_stops_nothing() {
         stores.cut = None;
         stores.restart(HOME, None);
         stores.pass(1000);
-        release(&mut stores);
-        assert_eq!(["R", "Y"].map(|stream| stores.words(HOME, stream)), words);
+        if limit_bytes == 0 {
+            assert_eq!(stores.words(HOME, "R"), "");
+            assert!(stores.info(HOME, "R").to_string().contains("give the stream a quarantine"));
+            stores.update(HOME, "R", marked("R", &["r.*.x"], 9000));
+            stores.pass(6000);
+        }
+        assert_eq!(release(&mut stores), json!([1, {}]));
+        assert_eq!(["R", "Y"].map(|stream| stores.words(HOME, stream)), ["a", "moved"]);
     }
 }
 
 #[test]
 fn nothing_of_a_revoked_or_removed_site_is_released() {
-    let broker = |revoked_before| SiteBroker { name: "plant/b".to_owned(), revoked_before };
+    let broker = |revoked_before| SiteBroker { name: "plant/b".to_owned(), revoked_before, revoked_serials: None };
     let mut stores = collecting(9000);
     for (revoked_before, word) in [(None, "thief"), (Some(7), "successor")] {
         stores.brokers.insert("plant".to_owned(), broker(revoked_before));

@@ -98,9 +98,6 @@ impl Copies<'_> {
 
         let defined = row.defined.get_or_insert_with(Box::<Defined>::default);
         name_of(author).clone_into(&mut defined.author);
-        if let Some(old) = old {
-            defined.note_subjects(&old.subjects, &row.config.subjects);
-        }
         if is_news {
             defined.changed_ns = clock.ns.max(defined.changed_ns.saturating_add(1));
             defined.confirmed.clear();
