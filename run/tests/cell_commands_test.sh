@@ -19,6 +19,7 @@ PORT=$(postgres_port "$DB")
 
 cat >"$MESH_DIR/plan.toml" <<END_OF_PLAN
 fabric = "cell"
+grace_period = "10m"
 operator = "operator"
 [[region]]
 name = "r"
@@ -142,6 +143,8 @@ postgres_sql "$DB" 'ALTER TABLE glocal_rows DROP CONSTRAINT glocal_rows_pkey'
 check 'a database that is half restored is not used' wait_for 20 says 'a restore is running' readyz r-b
 check 'its lease ends' wait_for 20 metric_is r-b 0 glocal_cell_answers
 check 'a pull over HTTP does not take the queue for empty' says 503 http_status streams/jobs/consumers/workers/next -X POST
+check 'a publish is refused' refuses '' client acme/alice@r r-b stream put jobs.new 'one cocoa' --timeout 2s
+for node in r-a r-b; do check "the outage is within the grace period at $node" at $node status --check; done
 postgres_sql "$DB" 'ALTER TABLE glocal_rows ADD PRIMARY KEY (key)'
 check 'afterwards the job is there' wait_for 20 says 200 http_status streams/jobs/consumers/workers/next -X POST
 

@@ -11,6 +11,9 @@ const RETURN_MS: u64 = BROKER_SILENT_SECONDS * 1000;
 /// Shortest grace period whose absences must survive a restart of this broker, in seconds. Shorter ones begin again.
 const DURABLE_PERIOD_S_MIN: u32 = 600;
 
+/// Name under which a cell's database is absent. It has no slash, so it is no broker's name.
+pub(crate) const DATABASE: &str = "database";
+
 /// The brokers that are absent, or have just returned.
 #[derive(Debug, Default)]
 pub(crate) struct Absences {

@@ -13,6 +13,7 @@ use super::refusals::quota_remedy;
 use crate::controller::health::Reason;
 use crate::limits::PROBLEM_LOOK_MS_MAX;
 use crate::ops::protocol::status::SiteOutlook;
+use crate::watch::absences::DATABASE;
 
 /// Remaining time from which a quota or a disk is a problem, in seconds.
 const SOON_S: u64 = 24 * 60 * 60;
@@ -45,7 +46,8 @@ fn of_store(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();
     if let Some(cause) = store.cell.as_ref().and_then(|cell| cell.problem.as_ref()) {
         let title = "This broker cannot serve the streams of its cell";
-        let problem = Problem::new(Level::Critical, Reason::CellNotReady, title, cause, facts.ask("status"));
+        let level = Level::critical_if(!facts.grace.covers(DATABASE));
+        let problem = Problem::new(level, Reason::CellNotReady, title, cause, facts.ask("status"));
         found.push(problem.text(format!("not ready: {cause}")));
     }
     if let Some(silent_ms) = store.silent_ms {

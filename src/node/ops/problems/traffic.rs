@@ -8,6 +8,7 @@ use glocal_core::outcome::{ClientNames, Outcome};
 use super::facts::{Facts, Incident, TenantLoad};
 use super::problem::{Level, Problem, counted, naming};
 use crate::controller::health::Reason;
+use crate::watch::absences::DATABASE;
 use crate::watch::incidents::IncidentKind;
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
@@ -108,7 +109,8 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
         }
         IncidentKind::FailedCommits => {
             let cause = "The store could not write. Clients got errors. The broker's log has the reason.";
-            (failure, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.ask("status"))
+            let level = if facts.grace.covers(DATABASE) { Level::Warning } else { failure };
+            (level, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.ask("status"))
         }
         IncidentKind::LostPublishes => {
             let cause = "A stream was full, was not available, or has refused a header, and these publishers had not asked for an answer.";

@@ -11,7 +11,7 @@ use crate::control_queue::KnownEdge;
 use crate::controller::brokers::BrokerState;
 use crate::os::absence_file;
 use crate::trust::unix_now;
-use crate::watch::absences::{Absences, Grace};
+use crate::watch::absences::{Absences, DATABASE, Grace};
 
 /// Interval at which a broker reads its own link state for absences. An alarm can be late by this much.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -82,6 +82,9 @@ fn absent(context: &Context, own: &str, edges: &[KnownEdge]) -> BTreeSet<String>
             }
             _ => {}
         }
+    }
+    if context.streams.store().cell_status().is_some_and(|cell| cell.problem.is_some()) {
+        absent.insert(DATABASE.to_owned());
     }
     absent
 }

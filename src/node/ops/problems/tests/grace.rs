@@ -60,6 +60,15 @@ fn refusals_and_a_dedicated_connection_are_critical_when_the_period_is_over() {
 }
 
 #[test]
+fn failed_commits_are_critical_when_the_period_of_the_database_is_over() {
+    let mut facts = running(Standing::Alone);
+    facts.incidents.push(Incident::new(IncidentKind::FailedCommits, 1, 0));
+    assert_eq!(levels(&facts), [(Level::Critical, Reason::CommitsFailed)]);
+    facts.grace.away.insert(crate::watch::absences::DATABASE.to_owned(), 30);
+    assert_eq!(levels(&facts), [(Level::Warning, Reason::CommitsFailed)]);
+}
+
+#[test]
 fn a_loss_is_critical_within_the_period() {
     let missed = CopyReport { missed: 7, ..copy(CopyState::Unreachable, true, 0) };
     let mut facts = home(|survey| survey.copies.push((ACME, missed)));
