@@ -50,7 +50,7 @@ check_other_tenants() {
     check 'its trace says so' is_refused partner trace T.acme.ctrl.readings.beta.x
     check "a superuser's publish is refused" is_refused root pub T.acme.ctrl.readings.plant.root.x no
     check 'so is its subscription' is_refused root sub 'T.acme.>'
-    check 'it still lists the sessions of other tenants' grep beta/plant/partner <<<"$(on root sessions 2>&1)"
+    check 'it still lists the sessions of other tenants' says partner on root sessions
 
     check "a publish within the site's permissions is accepted" on partner pub T.acme.ctrl.readings.plant.partner.x granted
     check 'and reaches the home' eventually 20 home_has granted

@@ -71,6 +71,11 @@ impl Task {
     }
 
     pub(super) fn survey_sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
+        // A tenant without rows is not opened until it stores something.
+        let state = self.context.shared.tenants().by_key(tenant).map(|tenant| tenant.session_store());
+        if state == Some(StoreState::Open) && !self.served.contains_key(&tenant) {
+            return Some(SessionsReport::default());
+        }
         self.home.survey_sessions(tenant, query.limit.min(USAGE_ROWS_MAX), query.sort == Sort::Drops, self.now())
     }
 

@@ -31,6 +31,10 @@ impl Job<'_> {
                 report.silent_stores.push(format!("{} at {node}", tenant.id()));
                 continue;
             };
+            // A store that was never opened has no sessions, and no limits to show yet.
+            if found.memory_bytes_max == 0 {
+                continue;
+            }
             if let Some((payer, _)) = self.payer {
                 self.context.turns.charge(payer, found.persistent * SESSION_NANOS);
             }
