@@ -137,12 +137,23 @@ class Counts:
         self.counts_in = {}
         # The first day that was not compared exactly.
         self.unchecked = 0
+        # The number of deliveries to the forward at the last look, and the hub's day of that look.
+        self.forwarded = 0
+        self.forwarded_day = 0
+        self.largest_payload = 0
 
     def add(self, host, day, tenant, is_sure, **figures):
         days = {day, self.counts_in.get(host, day)}
         counter = self.sure if is_sure and len(days) == 1 else self.possible
         for one in days:
             counter.update({(host, one, tenant, figure): amount for figure, amount in figures.items()})
+
+    def add_forwarded(self, deliveries, day):
+        """Books the forward's deliveries since the last look. Only its consumer knows how many were repeated."""
+        new = deliveries - self.forwarded if deliveries >= self.forwarded else deliveries
+        for one in {self.forwarded_day, day}:
+            self.add(HUB, one, TENANT, False, delivered_messages=new, delivered_bytes=new * self.largest_payload)
+        self.forwarded, self.forwarded_day = deliveries, day
 
     def lose(self, host, first, last):
         self.lossy.update((host, day) for day in range(first, last + 1))
@@ -247,6 +258,7 @@ class Books:
         self.counts.add(host, self.clock.today(host), tenant, is_sure, **figures)
 
     def count_publish(self, host, tenant, payload, is_sure):
+        self.counts.largest_payload = max(self.counts.largest_payload, len(payload))
         self.count(host, tenant, is_sure, accepted_messages=1, accepted_bytes=len(payload))
         if not is_sure:
             self.count(host, tenant, False, not_stored=1)

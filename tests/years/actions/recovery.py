@@ -65,6 +65,8 @@ async def restore(world, host):
     books.hub_restored = world.clock.now()
     books.counts.lose(HUB, day_of(backup.made), world.clock.today())
     books.counts.unchecked = day_of(backup.made)
+    # The forward's consumer has gone back to an unknown number of deliveries.
+    books.counts.forwarded = 0
     books.mail.next_sequence = backup.sequences
     books.mail.owed |= backup.collected - books.mail.early
     # The streams of later files are gone.

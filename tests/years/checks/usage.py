@@ -11,7 +11,6 @@ from support.verdicts import require, same
 from years.books import TENANTS
 from years.clock import date_of
 from years.machines import HOSTS, HUB, broker_of
-from years.table import TENANT
 
 FIGURES = (
     "accepted_messages",
@@ -33,8 +32,12 @@ def sums(counter, days):
 
 async def check(world):
     books, counts = world.books, world.books.counts
+    if not books.runs(HUB):
+        return
+    if books.table.exists:
+        counts.add_forwarded(await deliveries_to_forward(world), world.clock.today(HUB))
     days = range(counts.unchecked, world.clock.today())
-    if not days or not books.runs(HUB):
+    if not days:
         return
     result = await world.ask(f"on hq usage --from {date_of(days[0])} --to {date_of(days[-1])} --by broker --json")
     report = result.json()
@@ -53,6 +56,11 @@ async def check(world):
         counts.unchecked = days.stop
 
 
+async def deliveries_to_forward(world):
+    info = (await world.ask("on hq stream info readings --json --context admin")).succeeded().json()
+    return sum(one["delivered"]["consumer_seq"] for one in info["consumers"] if one["name"] == "forward-sql")
+
+
 def delays_records(fault):
     return fault.stops_link() or fault.kind == "disk"
 
@@ -66,7 +74,5 @@ def compare_figures(counts, days, marked, host, rows):
             shown = sum(row[figure] for row in own)
             least, most = floor[host, tenant, figure], ceiling[host, tenant, figure]
             what = f"{figure} of {tenant} at {host} from {date_of(days[0])} to {date_of(days[-1])} is {shown}"
-            # The test cannot see how often a reading is redelivered to the forward.
-            is_of_forward = (host, tenant) == (HUB, TENANT) and figure.startswith("delivered")
-            require(shown <= most or is_of_forward, f"{what}, but the books have at most {most}")
+            require(shown <= most, f"{what}, but the books have at most {most}")
             require(shown >= least, f"{what} without a mark, but the books have {least}")
