@@ -12,8 +12,9 @@ const TENANTS = ["acme", "beta"];
 const PAYLOAD_BYTES = 1000;
 /** A subscriber prints the subject and the payload of each message. */
 const LINE_BYTES = "load \n".length + PAYLOAD_BYTES;
-/** The broker averages over the same time. */
-const COUNTING_MS = 5000;
+const SAMPLE_MS = 1000;
+/** The broker averages over a third of this time. */
+const COUNTING_S_MIN = 15;
 const TOLERANCE = 0.1;
 
 const { binary, state, executable, directory, edge } = options("binary", "state", "executable", "directory", "edge");
@@ -23,15 +24,8 @@ await page.goto(await invite(binary, state));
 await shown(page, "overview");
 await visit(page, "fabric");
 
-/** Returns the messages per second that each tenant's subscriber gets. */
-async function count() {
-  const received = () => TENANTS.map((tenant) => statSync(`${directory}/run/${tenant}.out`).size / LINE_BYTES);
-  const before = received();
-  const began = performance.now();
-  await setTimeout(COUNTING_MS);
-  const seconds = (performance.now() - began) / 1000;
-  return received().map((messages, index) => (messages - before[index]) / seconds);
-}
+/** Returns the number of messages that each tenant's subscriber has got. */
+const received = () => TENANTS.map((tenant) => statSync(`${directory}/run/${tenant}.out`).size / LINE_BYTES);
 
 /** @type {(tenant: string) => Promise<Rates>} */
 async function ofCommand(tenant) {
@@ -48,17 +42,29 @@ async function ofDashboard(tenant) {
 }
 
 /**
- * Waits until the traffic is steady enough for both measurements, whose intervals differ by a second or two.
+ * Compares the mean of all displayed rates with the subscribers' counts over the same time. A display lags by some
+ * seconds, so on a busy machine the comparison needs longer. It never drops a sample, so a wrong rate stays wrong.
  * @param {typeof ofCommand} displayed
  */
 async function agrees(displayed) {
   const isNear = (value, wanted) => Math.abs(value - wanted) < TOLERANCE * wanted;
-  while (browser.isConnected()) {
-    const counted = await count();
-    const rates = await Promise.all(TENANTS.map(displayed));
-    process.stdout.write(`      counted ${counted.map((rate) => rate.toFixed(1))}, displayed ${JSON.stringify(rates)}\n`);
-    const fits = ({ messages, bytes }, index) => isNear(messages, counted[index]) && isNear(bytes / PAYLOAD_BYTES, counted[index]);
-    if (rates.every(fits)) return;
+  const before = received();
+  const began = performance.now();
+  const sums = TENANTS.map(() => ({ messages: 0, bytes: 0 }));
+  for (let samples = 1; browser.isConnected(); samples += 1) {
+    await setTimeout(SAMPLE_MS);
+    for (const [index, rates] of (await Promise.all(TENANTS.map(displayed))).entries()) {
+      sums[index].messages += rates.messages;
+      sums[index].bytes += rates.bytes;
+    }
+    const seconds = (performance.now() - began) / 1000;
+    if (seconds < COUNTING_S_MIN) continue;
+
+    const counted = received().map((messages, index) => (messages - before[index]) / seconds);
+    const means = sums.map(({ messages, bytes }) => [messages / samples, bytes / samples / PAYLOAD_BYTES]);
+    const text = (rates) => rates.map((rate) => rate.toFixed(1)).join(" ");
+    process.stdout.write(`      counted ${text(counted)}; displayed in messages and kB ${text(means.flat())}\n`);
+    if (means.every((rates, index) => rates.every((rate) => isNear(rate, counted[index])))) return;
   }
 }
 
