@@ -90,11 +90,8 @@ must 'the token still works' join_with "$TOKEN" app --form pkcs12 --password-fil
 check 'the result names the key store' same "$(joined app form_files)" "$KEYS/agent.p12"
 check 'only its owner can read it' same "$(stat -c %a "$KEYS/agent.p12")" 600
 check 'Java connects with the stores' connects_with_stores
-# The NATS port allows 2 s for a handshake, which a new JVM can exceed on a busy machine.
-if checks_bounds; then
-    check 'the example connects to the NATS port' exits_with 0 'TLSv1.3: the broker accepts this client' \
-        "${JAVA[@]}" GlocalTls "$KEYS" 127.0.0.1 "$NATS_PORT"
-fi
+check 'the example connects to the NATS port' exits_with 0 'TLSv1.3: the broker accepts this client' \
+    "${JAVA[@]}" GlocalTls "$KEYS" 127.0.0.1 "$NATS_PORT"
 check 'a repeated join adds a form' exits_with 0 agent.der on app join "$TOKEN" --form der
 
 say '── renewals'

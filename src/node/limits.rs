@@ -48,8 +48,6 @@ pub const TENANT_ATTACHES_MAX: usize = 1024;
 pub const SILENCE_LOG_MS: u64 = 60_000;
 /// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before [`BRIDGE_IDLE_MS_MAX`].
 pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
-/// Time that a NATS client has for TLS after INFO, in milliseconds.
-pub const NATS_TLS_MS_MAX: u64 = 2_000;
 
 /// Number of changes that one tenant may make at once.
 pub const TENANT_CHANGES_BURST: u64 = 5;

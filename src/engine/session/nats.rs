@@ -33,8 +33,6 @@ use crate::shared::Shared;
 
 mod streams;
 
-/// Time that a NATS client has for its CONNECT, in milliseconds: the usual value of NATS.
-const NATS_CONNECT_MS_MAX: u64 = 2_000;
 /// Work of a request of a NATS client for its own account, in units.
 const WORK_USER_INFO: u32 = 700;
 
@@ -375,10 +373,6 @@ impl Machine for NatsSession {
 
     fn handle(&self) -> Option<&Arc<SessionHandle>> {
         self.client.as_ref().map(Client::handle)
-    }
-
-    fn handshake_timeout_ms(&self) -> u64 {
-        NATS_CONNECT_MS_MAX
     }
 
     fn greet(&mut self, out: &mut BytesMut) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glocal_core::access::identity::Principal;
+use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::{Refusal, ServerInfo};
 use tokio::io::AsyncWriteExt;
@@ -18,7 +19,6 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{TlsStream, accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
-use crate::limits::NATS_TLS_MS_MAX;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::os::random::rand_u64;
 use crate::session;
@@ -60,7 +60,7 @@ async fn handshake(
 ) {
     let remote = place.remote();
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
-    let timeout = Duration::from_millis(NATS_TLS_MS_MAX);
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let wait = Duration::from_millis(context.config().nats_tls_first_ms);
     let begun = place.step(wait + timeout, begin(&mut stream, wait, &info)).await;
     let Some(tls_first) = completed(&context, &place, begun) else { return };

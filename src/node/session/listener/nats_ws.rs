@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Escaped;
+use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -16,7 +17,6 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
-use crate::limits::NATS_TLS_MS_MAX;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::websocket::{self, Frames, Service};
 use crate::os::random::rand_u64;
@@ -33,7 +33,7 @@ pub(super) async fn handshake(
     place: Box<HandshakeSlot>,
 ) {
     let remote = place.remote();
-    let timeout = Duration::from_millis(NATS_TLS_MS_MAX);
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
     let Some((mut stream, chain, principal)) = client else { return };
     let upgrade =
