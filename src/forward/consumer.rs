@@ -342,6 +342,8 @@ impl Wanted {
             Some("is not that of a forward".to_owned())
         } else if old.description != self.purpose && !is_taken_as_it_is {
             Some(format!("its purpose is '{}'", old.description))
+        } else if let Some(schema) = self.other_schema(old) {
+            Some(format!("fills the table in the schema {schema}"))
         } else if to.is_some_and(|to| !to.all_roots().any(|root| old.metadata.get(ROOT_KEY) == Some(&hex(&root.0)))) {
             Some("forwards to a fabric with another root".to_owned())
         } else if found != wanted && !(is_taken_as_it_is && self.filters.is_empty()) {
@@ -351,6 +353,12 @@ impl Wanted {
         } else {
             (!is_safe(old, stream, to)).then(|| "its settings could lose messages".to_owned())
         }
+    }
+
+    /// Returns the consumer's schema if this forward writes into another one. Each table would get a part of the messages.
+    fn other_schema<'c>(&self, old: &'c ConsumerConfig) -> Option<&'c String> {
+        let own = self.schema.as_ref()?;
+        old.metadata.get(SCHEMA_KEY).filter(|schema| *schema != own)
     }
 
     /// Tells the mistakes of the user from the refusals that may pass.

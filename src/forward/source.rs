@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use glocal_client::{Client, Event, Pulled, RequestError, StreamError, Streams};
+use glocal_core::home::ACK_PREFIX;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -423,8 +424,10 @@ fn cause(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
     let problem = match error {
         // The subject of an acknowledgement would make each cause a new one.
         StreamError::Request(RequestError::Denied(denied)) => {
-            let request = denied.subject.split('.').take(4).collect::<Vec<_>>().join(".");
-            Problem::plain(format!("'{request}…' is refused: {} ({})", denied.text, denied.code))
+            let is_acknowledgement = denied.subject.starts_with(ACK_PREFIX);
+            let start = || denied.subject.split('.').take(4).collect::<Vec<_>>().join(".") + "…";
+            let request = if is_acknowledgement { start() } else { denied.subject.clone() };
+            Problem::plain(format!("'{request}' is refused: {} ({})", denied.text, denied.code))
         }
         error => Problem::of(&error),
     };

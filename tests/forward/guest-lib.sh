@@ -21,6 +21,8 @@ search_path() {
     check 'the URL can choose it' on lone forward --stream shared --consumer odd --until-empty "${FILES[@]}" \
         --to "$(url)?options=-csearch_path%3D%22A%3Bb%22"
     check 'the rows are there' rows_in '"A;b"' 6
+    check 'a second schema cannot share a consumer' exits_with 1 'fills the table in the schema team' \
+        on lone forward --stream shared --consumer new --until-empty "${FILES[@]}" --to "$(url)?options=-csearch_path%3D%22A%3Bb%22"
 }
 
 # The function and the view as 0.9.0 has made them.
