@@ -127,4 +127,6 @@ check_unconfined_brokers
 check_additions
 check 'the revocation of the relay only warns' says "cuts off $LOST" on hq revoke --broker north/relay
 check "so does the removal of a site's last edge" says "cuts off $LOST" on hq fabric remove edge plant/b1 north/relay
+check 'the trace then names the missing edge' eventually 20 fails_with 'STOP no-edge: .*plant/b1' on hq trace "$ORDER"
+check 'and so does the list of edges' says 'acme has no path to plant/b1: the plan has no edge' on hq edges --tenant acme
 summary

@@ -212,6 +212,14 @@ pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     cuts
 }
 
+/// Returns the brokers of a tenant to which no edges lead from here, so that [`cuts`] has no edge to blame.
+#[must_use]
+pub fn unconnected(shared: &Shared, tenant: &Tenant, head: &Head) -> Vec<String> {
+    let graph = Graph::new(head.edges.iter().map(|edge| [&edge.a, &edge.b]));
+    let connected = graph.reachable_from(&shared.node);
+    brokers_of(head, &tenant.section()).difference(&connected).map(ToString::to_string).collect()
+}
+
 /// Returns this broker, and those to which the tenant has a route.
 fn reached(shared: &Shared, tenant: &Tenant) -> BTreeSet<NodeId> {
     let table = tenant.table();

@@ -26,11 +26,12 @@ use glocal_core::policy::{Rule, Write};
 use glocal_core::queue::session::Subscription;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
+use glocal_core::text::first_few;
 use glocal_core::time::{Time, UnixTime};
 use serde::{Deserialize, Serialize};
 
 use super::QuestionError;
-use super::reach::{Edges, cuts};
+use super::reach::{Edges, cuts, unconnected};
 use super::usage::{session_name, shown_filter};
 use super::{Asker, Rank, agent_name};
 use crate::deliver::home::{HomeCopy, Taker};
@@ -151,7 +152,7 @@ pub struct Queue {
 #[serde(default)]
 pub struct Stop {
     /// `refused`, `revoked`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`,
-    /// `confined`, `no-home` or `lane-full`.
+    /// `no-edge`, `confined`, `no-home` or `lane-full`.
     pub cause: String,
     /// Explanation for people.
     pub text: String,
@@ -307,6 +308,7 @@ impl Tracer<'_> {
         let is_unexplained = is_for_here && is_unmatched && step.stops.is_empty() && (!is_origin || targets.is_empty());
         if is_origin {
             self.list_cuts(step);
+            self.list_unconnected(is_unexplained, step);
             self.list_grants(name, step);
         } else {
             for lost in targets.iter().filter(|target| found.routes.hop(**target).is_none()) {
@@ -446,6 +448,21 @@ impl Tracer<'_> {
                 (false, false) => "edge-tenant",
             };
             step.stop(cause, text);
+        }
+    }
+
+    /// A plan may keep parts of a fabric apart on purpose. So this is only a note while the message has a receiver.
+    fn list_unconnected(&self, is_unexplained: bool, step: &mut Step) {
+        let brokers = unconnected(self.shared, self.tenant, self.edges.head);
+        if brokers.is_empty() {
+            return;
+        }
+        let shown = first_few(brokers.iter(), TRACE_LISTED_MAX);
+        let text = format!("the plan has no edge that leads to {shown}, so subscribers there get nothing");
+        if is_unexplained {
+            step.stop("no-edge", text);
+        } else {
+            step.notes.push(text);
         }
     }
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use glocal_core::tenant::Tenant;
-use glocal_engine::inquiry::reach::{Edges, cuts};
+use glocal_engine::inquiry::reach::{Edges, cuts, unconnected};
 
 use crate::context::Context;
 use crate::control_queue::KnownEdge;
 use crate::ops::protocol::edges::Unreachable;
 
-/// Returns the brokers behind confined regions. Plans often split tenants on purpose, so edges that lack the tenant count
-/// only if the user has named it.
+/// Returns the brokers behind confined regions. Plans often split tenants on purpose, so edges that are missing or
+/// lack the tenant count only if the user has named it.
 pub(super) fn unreachable(
     context: &Context,
     tenants: &[Arc<Tenant>],
@@ -26,6 +26,11 @@ pub(super) fn unreachable(
             if cut.is_confined || (is_named && !cut.is_down) {
                 found.push(Unreachable { tenant: tenant.id().to_string(), brokers: cut.behind, cause: cut.text });
             }
+        }
+        let brokers = if is_named { unconnected(&context.shared, tenant, edges.head) } else { Vec::new() };
+        if !brokers.is_empty() {
+            let cause = "the plan has no edge that leads there".to_owned();
+            found.push(Unreachable { tenant: tenant.id().to_string(), brokers, cause });
         }
     }
     found
