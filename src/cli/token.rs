@@ -427,6 +427,10 @@ fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
         return Err(usage("this is neither a token nor its id", "'glocal token list' shows the ids"));
     }
     let info = end(&common.actor()?, &id)?;
+    if info.purpose.broker && info.enrolled.is_empty() {
+        let name = &info.purpose.name;
+        complain("note", &format!("the plan still has {name}, and any site of it; see 'glocal fabric remove --help'"));
+    }
     output::print(common.json, &serde_json::to_value(&info)?, |out| {
         out.line(&format!("token {id} for {} has ended", info.purpose.name))?;
         match info.enrolled.len() {

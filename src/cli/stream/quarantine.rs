@@ -8,6 +8,8 @@ use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use glocal_client::{ErrorKind, Headers, Origin};
+use glocal_core::text::shell_word;
+use glocal_wire::mqtt::names::topic_warning;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -110,8 +112,11 @@ impl Selected<'_> {
         }
         let reasons = reasons.iter().map(|(reason, count)| format!("{} ({count})", escape(reason.as_bytes())));
         let error = anyhow!("{} not released: {}", counted(kept, "message"), Vec::from_iter(reasons).join("; "));
-        let hint =
-            "remove the cause and run this command again, or discard them with 'glocal stream purge --quarantine'";
+        let hint = format!(
+            "run this command again once the cause is removed. The messages of a revoked or removed site can only be \
+             listed, and discarded with 'glocal stream purge {} --quarantine'",
+            shell_word(self.stream)
+        );
         Err(with_hint(error, hint))
     }
 
@@ -129,6 +134,9 @@ impl Selected<'_> {
 
     /// Requests one page after the other, as long as `take` returns true.
     async fn walk(&self, home: &Home, action: &str, mut take: impl FnMut(Page) -> bool) -> anyhow::Result<()> {
+        if let Some(warning) = self.filter.and_then(topic_warning) {
+            complain("warning", &warning);
+        }
         let request = format!("STREAM.QUARANTINE.{action}.{}", self.stream);
         let mut cursor = Value::Null;
         loop {

@@ -107,7 +107,8 @@ impl PeerVerifier {
                 Some(format!("it is that of {}/{}/{}, and ends at {}", name.tenant, name.region?, name.agent?, name.not_after))
             }
             (Expected::Client | Expected::Device, Deny::CertUntrusted, [_]) => Some(
-                "the client has sent no CA with it; unless it can send all of agent.pem, give a broker of its tenant an mqtt_port in the plan"
+                "the client has sent no CA with it; unless it can send all of agent.pem, give a broker of its tenant an mqtt_port in the plan; \
+                 a tenant's own CA needs 'glocal fabric add tenant TENANT --ca FILE'"
                     .to_owned(),
             ),
             _ => None,

@@ -40,7 +40,7 @@ pub(in crate::fabric) struct Args {
     /// Its link is paid by the byte, so the edge is quiet while it is idle.
     #[arg(long)]
     metered: bool,
-    /// Maximum rate in each direction, such as 2Mbit/s, or 'none'.
+    /// Maximum rate in each direction, such as 2Mbit/s, or 'none'. It replaces both earlier rates.
     #[arg(long, value_name = "RATE", value_parser = limit)]
     rate: Option<Limit>,
     /// Maximum rate from the first broker to the second. It overrides --rate.

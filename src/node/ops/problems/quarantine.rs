@@ -1,5 +1,6 @@
 //! Reports the streams that have set replicated messages aside. Nothing is lost or held up, so this is only a warning.
 
+use glocal_core::text::shell_word;
 use glocal_stream::keeper::QuarantineReport;
 
 use super::facts::{Facts, Owner};
@@ -19,8 +20,11 @@ fn of_stream(owner: &Owner, report: &QuarantineReport) -> Problem {
     let state = |messages: &str| {
         format!("Stream {} of {} has {messages} from {named}{others} in quarantine", report.stream, owner.tenant)
     };
-    let cause = "The stream has refused them, and readers do not get them. Remove the cause and release them with \
-                 'glocal stream redrive --quarantine', or discard them with 'glocal stream purge --quarantine'.";
+    let stream = shell_word(&report.stream);
+    let cause = format!(
+        "The stream has refused them, and readers do not get them. Remove the cause and release them with \
+         'glocal stream redrive {stream} --quarantine', or discard them with 'glocal stream purge {stream} --quarantine'."
+    );
     let step = owner.command("stream dead --quarantine", Some(&report.stream));
     let problem = Problem::new(Level::Warning, Reason::Quarantined, state("messages"), cause, step);
     problem.title(state(&counted(report.messages(), "message"))).tenant(&owner.tenant).stream(&report.stream)

@@ -102,7 +102,7 @@ impl Copies<'_> {
         };
         let reason = format!(
             "the quarantine for '{}' is full, at {limit}; release its messages with 'glocal stream redrive \
-             --quarantine', discard them with 'glocal stream purge --quarantine', or raise that limit",
+             STREAM --quarantine', discard them with 'glocal stream purge STREAM --quarantine', or raise that limit",
             wanted.site
         );
         Err(ApiError::new(ErrorKind::NotPermitted, reason))
