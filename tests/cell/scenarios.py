@@ -26,6 +26,8 @@ FLOOD_MESSAGES_MAX = 512
 HANDOVERS = 4
 # More than the worker finishes during one handover.
 JOBS_PER_HANDOVER = 3000
+# The proxy to the database runs in this program, too. Thousands of retries would starve it.
+PUBLISHES_AT_ONCE = 50
 
 
 class Log:
@@ -203,7 +205,8 @@ async def unsynced(mesh, active, standby):
 
     for _ in range(HANDOVERS):
         # A publish beside the worker would make its answers wait.
-        await asyncio.gather(*(patiently(lambda: log.streams.publish(log.name)) for _ in range(JOBS_PER_HANDOVER)))
+        for _ in range(JOBS_PER_HANDOVER // PUBLISHES_AT_ONCE):
+            await asyncio.gather(*(patiently(lambda: log.streams.publish(log.name)) for _ in range(PUBLISHES_AT_ONCE)))
         before = len(finished)
         working = asyncio.create_task(work())
         await until("the worker is busy", lambda before=before: len(finished) > before)
