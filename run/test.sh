@@ -160,7 +160,7 @@ tests() {
     while read -r tier name needs; do
         if ! is_chosen "$tier" || ! can_run "$name" "$needs"; then SKIPPED+=(--skip "::$name"); fi
     done <<<"$RUST_TESTS"
-    start_job doc_tests
+    if $COMPLETE; then start_job doc_tests; fi
     if has_nextest; then
         start_job computing_tests
         filterset="not ($COMPUTING)"

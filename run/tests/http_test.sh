@@ -3,7 +3,7 @@
 # tests/clients/http/checks.py and standard.py, and schemathesis against the OpenAPI document. Installs what it needs.
 # Ends with totals; the exit code is the number of failures.
 #
-# tier: default
+# tier: complete
 # needs: python curl jq
 # options: --short
 # priority: 120

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Devices of MQTT at a hub and a site. tests/mqtt has the checks.
 #
-# tier: default
+# tier: complete
 # needs: python node openssl mosquitto small_tls
 # options: --short
 set -euo pipefail

@@ -3,6 +3,7 @@
 #
 # tier: default
 # needs: python openssl
+# priority: 60
 set -euo pipefail
 # shellcheck source=run/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

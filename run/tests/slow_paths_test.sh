@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Transfers over a slow edge behind a relay arrive once and in order, at their share. tests/slow/cases.py has the cases.
 #
-# tier: default
+# tier: complete
 # needs: python
 # options: --short
 # priority: 30

@@ -2,6 +2,8 @@
 //!
 //! Each test collects all violations before it fails, one per line, with file and line number. Exceptions are lists in the tests,
 //! each with a reason.
+//!
+//! tier: complete
 
 mod cases;
 mod catalogue;

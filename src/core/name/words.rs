@@ -76,6 +76,7 @@ mod tests {
         assert_eq!(is_plain(text), text.len() >= WORD_BYTES && has_tokens && is_graphic, "{text:?}");
     }
 
+    // tier: complete
     #[test]
     fn words_give_the_results_of_single_bytes() {
         for length in 1..=24 {

@@ -391,6 +391,7 @@ mod tests {
         assert!((0..10_000).all(|n| get(&mut cache, n) == Some(n)));
     }
 
+    // tier: complete
     #[test]
     fn names_that_never_repeat_neither_pile_up_nor_evict_those_in_use() {
         const IN_USE: usize = 100;

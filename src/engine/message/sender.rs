@@ -200,6 +200,7 @@ mod tests {
         assert!(of(7, 1).note(Class::Live, 1));
     }
 
+    // tier: complete
     #[test]
     fn too_many_senders_are_each_on_their_own() {
         let senders = DeliveredSenders::default();

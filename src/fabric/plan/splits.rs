@@ -117,6 +117,7 @@ mod tests {
         reached
     }
 
+    // tier: complete
     #[test]
     fn every_graph_of_five_brokers_agrees_with_removing_each_broker() {
         let brokers = ["r/a", "r/b", "r/c", "r/d", "r/e"].map(node);

@@ -374,6 +374,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
+        // tier: complete
         #[test]
         fn operations_of_any_size_arrive_in_order_within_the_memory_of_the_largest(
             sizes in prop::collection::vec(prop_oneof![4usize..2_000, 4usize..200_000, 50_000usize..600_000], 1..12),

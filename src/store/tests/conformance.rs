@@ -265,6 +265,7 @@ async fn a_busy_or_damaged_file_is_refused_and_never_replaced() {
     }
 }
 
+// tier: complete
 #[test]
 fn a_start_gives_free_space_back() {
     let site = Site::with(INLINE);

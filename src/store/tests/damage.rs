@@ -182,6 +182,7 @@ fn try_harms(word: &str, choose: fn(&Original, &mut Random) -> Vec<Harm>) {
     }
 }
 
+// tier: complete
 #[test]
 fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
     try_harms("flipped bits", |original, random| {
@@ -192,17 +193,20 @@ fn no_flipped_bit_gives_wrong_data_or_deletes_anything_without_a_report() {
     });
 }
 
+// tier: complete
 #[test]
 fn no_zeroed_page_gives_wrong_data_or_deletes_anything_without_a_report() {
     try_harms("zeroed pages", |original, _| original.history.zeroed());
 }
 
+// tier: complete
 #[test]
 fn no_outdated_page_gives_wrong_data_or_deletes_anything_without_a_report() {
     try_harms("outdated pages", |original, _| original.history.outdated());
 }
 
 /// The second pair of bytes of a page counts its entries. redb would take other children or values for the true ones.
+// tier: complete
 #[test]
 fn no_flipped_bit_in_the_count_of_a_page_hides_rows() {
     let original = Original::without_copies();

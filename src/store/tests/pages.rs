@@ -178,11 +178,13 @@ fn try_pages(word: &str, harms: fn(&History) -> Vec<Harm>) {
     assert!(tried >= 4 && lossy > 0, "{tried_kinds:?}");
 }
 
+// tier: complete
 #[test]
 fn a_zeroed_page_stops_no_stream_and_no_export() {
     try_pages("zeroed", History::zeroed);
 }
 
+// tier: complete
 #[test]
 fn an_outdated_page_is_never_served_and_the_check_finds_it() {
     try_pages("outdated", History::outdated);
@@ -252,6 +254,7 @@ fn outdated_copies_give_no_older_state() {
 }
 
 /// The cache is so small that redb also reads the pages of its running transaction again.
+// tier: complete
 #[test]
 fn a_write_that_is_lost_while_the_store_runs_is_noticed_and_no_sound_page_is_refused() {
     let dir = tempfile::tempdir().unwrap();

@@ -19,6 +19,7 @@ struct Trial {
     cuts: BTreeMap<&'static str, usize>,
 }
 
+// tier: complete
 #[test]
 fn every_answered_commit_survives_a_power_cut() {
     let mut trial = Trial::default();

@@ -39,6 +39,7 @@ fn the_corpus_is_replayed() {
     assert!(found > 100, "{found} steps");
 }
 
+// tier: complete
 #[test]
 fn mutations_of_the_corpus_hold_every_check() {
     let inputs = std::env::var("GLOCAL_FUZZ_INPUTS").map_or(INPUTS, |text| text.parse().expect("a number"));

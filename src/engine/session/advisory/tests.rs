@@ -104,6 +104,7 @@ fn advisories_about_sessions_that_get_no_turn_take_bounded_memory_and_are_counte
     assert!(left_out > 0 && messages(&a.read())[0].contains(&format!("\"left_out\":{left_out}")));
 }
 
+// tier: complete
 #[test]
 fn a_large_fan_out_costs_its_author_nothing_and_takes_many_short_turns_in_order() {
     const SUBSCRIPTIONS: usize = 20_000;

@@ -176,6 +176,7 @@ proptest! {
 
     /// Every message arrives complete, once, and in the order of its sender and class. Messages lost with a bridge are
     /// counted.
+    // tier: complete
     #[test]
     fn every_message_is_delivered_or_counted_as_dropped(steps in prop::collection::vec(step(), 1..120), is_metered: bool) {
         let mut bridge = if is_metered { Bridge::metered() } else { Bridge::new() };

@@ -97,6 +97,7 @@ fn a_plan_that_lifts_revocations_names_them() {
     assert_eq!(fabric.apply_text(PLAN, Renew::Nothing, now()).warnings, [""; 0]);
 }
 
+// tier: complete
 #[test]
 fn a_new_revocation_lists_its_hits_or_warns() {
     let now = now();

@@ -139,6 +139,7 @@ fn a_terminated_message_is_reported_until_its_redrive() {
     assert!(!report_after(&mut home, 0).needs_attention());
 }
 
+// tier: complete
 #[test]
 fn dead_letters_beyond_the_list_are_reported_until_a_seek() {
     let count = DEAD_MESSAGES_MAX + 64;

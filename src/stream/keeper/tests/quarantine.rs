@@ -211,6 +211,7 @@ fn a_quarantine_is_hidden_counts_for_the_quota_and_ends_with_its_stream() {
     assert_eq!(stores.ask(HOME, "USAGE", &json!({}))["used_bytes"], 0);
 }
 
+// tier: complete
 #[test]
 fn pages_select_messages_and_end_although_the_site_keeps_sending() {
     let mut stores = collecting(1 << 20);

@@ -137,6 +137,7 @@ fn a_revocation_ends_the_sessions_and_the_waiting_messages_of_its_client() {
     assert!(devices.table(HOME).is_empty() && devices.table(PLANT).is_empty());
 }
 
+// tier: complete
 #[test]
 fn a_message_for_many_sessions_reaches_each_once_after_a_failed_commit() {
     for good_commits in 0..6 {

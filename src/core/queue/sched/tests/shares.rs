@@ -50,6 +50,7 @@ let mut drops = Drops::new();
         assert_shares(&sent, &weights);
     }
 
+    // tier: complete
     #[test]
     fn backlogged_classes_share_by_weight(weights in prop::array::uniform4(1u32..=16), split_frames: bool, seed: u64) {
         let mut random = Random(seed);
@@ -81,6 +82,7 @@ proptest! {
 
     /// A backlogged tenant waits for at most two turns of each other tenant, even if those empty and return as new
     /// ones.
+    // tier: complete
     #[test]
     fn never_starves(weights in prop::collection::vec(1u32..=16, 2..=12), seed: u64) {
         let mut random = Random(seed);

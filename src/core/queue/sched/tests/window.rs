@@ -129,6 +129,7 @@ impl Path {
     }
 }
 
+// tier: complete
 #[test]
 fn a_path_is_kept_busy_with_a_queue_of_about_a_millisecond() {
     for (rate, rtt_micros) in [(100 * MBIT, 200), (100 * MBIT, 10_000), (1_000 * MBIT, 1_000), (20 * MBIT, 50_000)] {
@@ -183,6 +184,7 @@ fn a_path_that_changes_is_followed() {
     assert!(seen.percent(path.rate) >= 90 && seen.wait() <= 6_000, "{} {}", seen.percent(path.rate), seen.wait());
 }
 
+// tier: complete
 #[test]
 fn a_sender_that_gets_its_processor_now_and_then_does_not_starve_itself() {
     for pause_micros in [2_000, 5_000] {

@@ -127,6 +127,7 @@ fn waiting_publishes_are_refused_after_five_seconds_and_the_next_at_once() {
     assert_eq!(publish(limiter, Class::Ctrl, 10, 19_200_000), Ok(()));
 }
 
+// tier: complete
 #[test]
 fn waiting_sessions_get_turns_during_floods() {
     let (_, mut all) = limiters(messages(1_000), 3);

@@ -72,6 +72,7 @@ fn if_too_much_waits_data_is_dropped_and_announcements_are_not() {
     assert_eq!(reader.incoming.held_bytes.load(Ordering::Relaxed), held_before + SENDER_HANDLE_BYTES);
 }
 
+// tier: complete
 #[test]
 fn a_message_for_many_subscriptions_reaches_each_once_and_delays_no_other() {
     const MANY: usize = 30_000;
@@ -105,6 +106,7 @@ fn a_message_for_many_subscriptions_reaches_each_once_and_delays_no_other() {
     assert_eq!(refused(&node), 0);
 }
 
+// tier: complete
 #[test]
 fn without_memory_one_lane_of_a_tenant_has_a_list_of_subscribers() {
     const MANY: usize = 10_000;

@@ -312,6 +312,7 @@ fn senders_that_are_needed_no_more_are_left_to_the_caller() {
     assert_eq!(reader.end().count(), 4);
 }
 
+// tier: complete
 #[test]
 fn an_edge_with_many_tenants_has_eight_lanes_for_each() {
     let mut node = Node::with_more_tenants(1, BRIDGE_LANES_MAX / 8);
@@ -323,6 +324,7 @@ fn an_edge_with_many_tenants_has_eight_lanes_for_each() {
     assert_eq!(arrive(&mut node, &mut reader, &open(lanes + 1)), Err(BridgeFault::TooMany("lanes")));
 }
 
+// tier: complete
 #[test]
 fn lanes_and_handles_are_bounded() {
     let (mut node, _, mut reader) = region_a();

@@ -22,6 +22,7 @@ fn copies(got: &[Got]) -> (BTreeMap<Vec<u8>, usize>, Vec<Vec<u8>>) {
     (copies, order)
 }
 
+// tier: complete
 #[test]
 fn a_message_for_many_subscriptions_reaches_each_once_in_several_turns_and_in_order() {
     for class in [Class::Ctrl, Class::Bulk] {
@@ -62,6 +63,7 @@ fn a_message_for_many_subscriptions_reaches_each_once_in_several_turns_and_in_or
     }
 }
 
+// tier: complete
 #[test]
 fn without_memory_no_subscribers_are_kept_while_a_lane_is_full() {
     let mut line = Line::new();

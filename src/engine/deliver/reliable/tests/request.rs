@@ -100,6 +100,7 @@ fn no_responders_is_not_sent_while_an_answer_is_possible() {
     assert_eq!(messages(&far.read()), ["x.y=ask"]);
 }
 
+// tier: complete
 #[test]
 fn requests_are_kept_for_a_moment_and_within_limits() {
     let (mut line, mut alice, _far) = Line::subscribed();

@@ -111,6 +111,7 @@ fn every_subscription_that_a_prepared_copy_names_is_counted() {
     assert!(taken > 10, "{taken} turns");
 }
 
+// tier: complete
 #[test]
 fn without_memory_one_list_of_subscribers_exists_at_a_time_and_all_sessions_have_their_turn() {
     const MANY: u32 = 10_000;
