@@ -141,8 +141,7 @@ impl Tracer<'_> {
         let terms = link.inbox().with(|lanes| lanes.sched().terms(key));
         let of_class = terms.class_bytes_per_s.get(class as usize).copied().flatten();
         let cap = of_class.into_iter().chain(terms.bytes_per_s).min();
-        let cap = cap.map(|cap| format!(", and the edge caps the tenant at {}", BitRate::measured(cap)));
-        let cap = cap.unwrap_or_default();
+        let cap = cap.map(|cap| format!(", and the edge caps the tenant at {cap} bytes a second")).unwrap_or_default();
         format!("the tenant gets {rate} with weight {}{cap}", self.tenant.section().weight)
     }
 }
