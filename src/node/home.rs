@@ -224,7 +224,10 @@ impl Task {
     }
 
     fn now(&self) -> Now {
-        Now { time: self.context.clock.now(), unix_ns: unix_ns() }
+        // The wall clock comes first. Otherwise a preemption between the two readings would look like a step forwards,
+        // and a tenant's clock, which never goes back, would stay ahead by that pause.
+        let unix_ns = unix_ns();
+        Now { time: self.context.clock.now(), unix_ns }
     }
 
     /// Does the work that is possible now. Returns the time of the next turn, unless there is input before.
