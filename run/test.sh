@@ -10,13 +10,13 @@ usage: run/test.sh [--quick] [--complete]
 Runs these steps, and stops after the first that fails:
   machine      finds the programs that the tests need; as root on Debian, installs the missing ones
   build        one unoptimised build for all tests and scripts, with the guards that tests may switch off
-  downloads    the clients of NATS, MQTT and HTTP, which were fetched during the build
+  downloads    the client libraries of the tests, which were fetched during the build
   tests        the tests of the workspace. With cargo-nextest, those that only compute run in the background, until the last step ends
-  scripts      run/tests/*.sh with real brokers, four or five at a time, and beside them the examples in the documentation
+  scripts      run/tests/*.sh with real brokers, four or five at a time
 
   --quick      leaves out the scripts
-  --complete   also runs the tests of the tier 'complete', and fails at once if the machine lacks a prerequisite. Without it,
-               a test whose prerequisite is missing is skipped and listed.
+  --complete   also runs the doc tests and the tier 'complete', and fails at once if the machine lacks a prerequisite.
+               Without it, a test whose prerequisite is missing is skipped and listed.
 
 Each test declares its tier and its prerequisites; see tests/README.md.
 .ci/run runs --complete and the linters.
@@ -132,11 +132,11 @@ start_downloads() {
     if is_missing python || { $QUICK && ! $COMPLETE; }; then return 0; fi
     start_job tests/clients/install.sh python
     ! $QUICK || return 0
-    start_job tests/clients/install.sh http
     ! is_missing node || return 0
     start_job tests/clients/install.sh javascript
-    start_job tests/clients/install.sh mqtt
     $COMPLETE || return 0
+    start_job tests/clients/install.sh http
+    start_job tests/clients/install.sh mqtt
     start_job run/bench/peers/install.sh nats-2.15
     start_job tests/clients/browser/install.sh --no-chromium
 }
