@@ -14,6 +14,7 @@ use tokio::sync::broadcast::error::RecvError;
 use super::context_store::{self, Store, new_options, saved_options};
 use super::failure::with_hint;
 use super::output::{complain, escape};
+use super::state_dir::sudo_or;
 use super::units::seconds;
 use super::{spare, usage};
 
@@ -124,7 +125,9 @@ impl ConnectArgs {
         if self.server.is_empty() && base.as_ref().is_none_or(|base| base.addresses.is_empty()) {
             return Err(usage(
                 "no broker address is given",
-                "run 'glocal init' or 'glocal join TOKEN'; or pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
+                sudo_or(
+                    "run 'glocal init' or 'glocal join TOKEN'; or pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
+                ),
             ));
         }
         self.apply(base)

@@ -20,7 +20,7 @@ use super::failure::with_hint;
 use super::installation::controller_flag;
 use super::output::complain;
 use super::socket::{Broker, Refused};
-use super::state_dir::default_directory;
+use super::state_dir::{default_directory, sudo_or};
 use super::units::seconds;
 use super::usage;
 
@@ -98,8 +98,8 @@ impl Common {
         let has_socket = socket.as_deref().is_some_and(is_served);
         match (has_socket, self.connect.options().is_ok()) {
             (false, false) => Err(usage(
-                "no broker runs on this machine, and there is no current context",
-                "name a broker here with --state-dir, or a client with --context",
+                "no broker runs on this machine for this user, and there is no current context",
+                sudo_or("name a broker here with --state-dir, or a client with --context"),
             )),
             (true, true) => Ok(prefer == Prefer::Socket),
             (true, false) => Ok(true),

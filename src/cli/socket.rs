@@ -14,13 +14,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::failure::{outcome_unknown, with_hint};
+use super::state_dir::{SERVICE_DIRECTORY, default_directory, is_service_closed, sudo_or};
 use super::{WithHint, usage};
 
 /// Maximum time for a broker's answer, unless a command has its own.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Advice after a failed connection to the socket.
-pub(crate) const NOT_RUNNING_HINT: &str = "is the broker running, and is this its state_dir? 'glocal start' starts the broker of 'glocal init' or 'glocal join'";
+const NOT_RUNNING_HINT: &str = "is the broker running, and is this its state_dir? 'glocal start' starts the broker of 'glocal init' or 'glocal join'";
 const WAITING_HINT: &str = "check this machine's clock, and that it reaches the controller. The broker then starts by itself; 'glocal stop' ends it";
 const NO_BROKER_HINT: &str = "name a broker's directory with --dir, or its socket with --socket; on a client, 'glocal whoami' tests the connection";
 
@@ -44,9 +45,9 @@ impl Broker {
 
     /// Returns the path of the operators' socket.
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
-        let default = || super::state_dir::default_directory().filter(|directory| directory.is_dir());
+        let default = || default_directory().filter(|directory| directory.is_dir());
         let socket = self.socket.or_else(|| Some(self.state_dir.or_else(default)?.join(glocal_node::config::SOCKET)));
-        socket.ok_or_else(|| usage("this machine has no broker in the default directory", NO_BROKER_HINT))
+        socket.ok_or_else(no_broker)
     }
 
     /// Returns the broker's answer to a request. A refusal is the error [`Refused`].
@@ -59,10 +60,27 @@ impl Broker {
             let hint = "the broker is busy or frozen, and may still carry out the request; try 'glocal status' later";
             return Err(outcome_unknown(&socket.display().to_string(), cause, hint));
         }
-        let answer =
-            exchanged.map_err(|error| anyhow::anyhow!("{}: {error}", socket.display())).hint(NOT_RUNNING_HINT)?;
+        let answer = exchanged.map_err(|error| not_reached(&socket, &error))?;
         Received::read(answer)
     }
+}
+
+fn no_broker() -> anyhow::Error {
+    let cause = if is_service_closed() {
+        format!("this user has no broker, and may not read {SERVICE_DIRECTORY}")
+    } else {
+        "this machine has no broker in the default directory".to_owned()
+    };
+    usage(cause, sudo_or(NO_BROKER_HINT))
+}
+
+/// Returns the error for a failed connection to the socket.
+pub(crate) fn not_reached(socket: &Path, error: &io::Error) -> anyhow::Error {
+    let hint = match error.kind() {
+        ErrorKind::PermissionDenied => "use sudo, or run the command as the broker's user".to_owned(),
+        _ => sudo_or(NOT_RUNNING_HINT),
+    };
+    with_hint(anyhow::anyhow!("{}: {error}", socket.display()), hint)
 }
 
 /// Report of a broker.

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use super::WithHint as _;
 use super::installation::DirArgs;
+use super::state_dir::sudo_or;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,7 +31,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let installation = args.installation.installation()?;
     if !installation.config().exists() {
         let error = anyhow::anyhow!("there is no broker in '{}'", installation.dir.display());
-        return Err(error).hint("pass its directory as --dir; 'glocal init' and 'glocal join' set one up, and 'glocal restore' brings one back");
+        let hint = "pass its directory as --dir; 'glocal init' and 'glocal join' set one up, and 'glocal restore' brings one back";
+        return Err(error).hint(sudo_or(hint));
     }
     installation.start(false, true)
 }

@@ -13,6 +13,7 @@ use super::WithHint as _;
 use super::installation::{DirArgs, Installation};
 use super::output::note;
 use super::runtime::block_on;
+use super::state_dir::sudo_or;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -77,7 +78,7 @@ async fn process_of(installation: &Installation) -> anyhow::Result<Option<Pid>> 
     }
     // Without this check, a wrong directory would pass for a broker that is stopped.
     let has_run = installation.dir.join(INCARNATION).metadata();
-    has_run.with_context(|| format!("no broker has run in '{dir}'")).hint("pass its directory as --dir")?;
+    has_run.with_context(|| format!("no broker has run in '{dir}'")).hint(sudo_or("pass its directory as --dir"))?;
     Ok(None)
 }
 

@@ -17,9 +17,11 @@ use glocal_node::ops::protocol::status::Status;
 use glocal_node::usage::{Question, Report, ReportRow, report};
 use serde_json::{Value, json};
 
+use super::WithHint as _;
 use super::control::tenant_id;
 use super::output::{Out, complain};
 use super::spreadsheet::cell;
+use super::state_dir::sudo_or;
 use super::token::{Actor, ActorArgs, call};
 use super::{socket, usage};
 
@@ -145,8 +147,10 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
     let ((from, to), (by, part)) = (args.days()?, args.by());
     if args.here {
         let installation = args.actor.installation()?;
-        let own =
-            installation.configured_node()?.context("this machine has no broker; name its directory with --dir")?;
+        let own = installation
+            .configured_node()?
+            .with_context(|| format!("there is no broker in '{}'", installation.dir.display()))
+            .hint(sudo_or("name its directory with --dir"))?;
         let (only, today) = (args.tenant.clone(), Day::of(now()));
         let question = Question {
             from,

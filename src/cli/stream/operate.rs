@@ -246,8 +246,8 @@ fn command(action: Action, tenant: Option<&TenantId>, key: Option<Keys>) -> Comm
 
 fn send_command(broker: Broker, command: Command) -> anyhow::Result<UnixStream> {
     let path = broker.socket()?;
-    let connected = glocal_node::os::socket::connect(&path).map_err(|error| anyhow!("{}: {error}", name(&path)));
-    let mut socket = connected.hint(crate::socket::NOT_RUNNING_HINT)?;
+    let connected = glocal_node::os::socket::connect(&path);
+    let mut socket = connected.map_err(|error| socket::not_reached(&path, &error))?;
     socket::send(&mut socket, &Request::Stream(command))?;
     Ok(socket)
 }
