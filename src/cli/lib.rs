@@ -330,7 +330,7 @@ fn log_to_stderr(verbose: u8) {
     // This fails only if a log is already configured, which is sufficient.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| glocal_node::ops::telemetry::journal::Stderr)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         .with_target(false)
         .try_init();

@@ -11,6 +11,8 @@ use std::sync::{LazyLock, OnceLock};
 pub(crate) use glocal_core::text::printable as escape;
 use glocal_core::text::{printable_json, printable_lines};
 pub(crate) use glocal_fabric::words::counted;
+use glocal_node::ops::telemetry::journal;
+use tracing::Level;
 
 /// Error: the reader of standard output has closed the pipe.
 #[derive(Debug)]
@@ -140,11 +142,17 @@ pub(crate) fn complain(kind: &str, text: &str) {
         "warning" => "\x1b[1;33m",
         _ => "\x1b[1;36m",
     };
+    let priority = journal::prefix(match kind {
+        "error" => Level::ERROR,
+        // A filter for warnings should also show the next step after an error.
+        "warning" | "hint" => Level::WARN,
+        _ => Level::INFO,
+    });
     // If standard error is closed, the message cannot be delivered.
     let _ = if stderr_is_terminal() && std::env::var_os("NO_COLOR").is_none() {
         writeln!(io::stderr(), "{colour}{kind}:\x1b[0m {text}")
     } else {
-        writeln!(io::stderr(), "{kind}: {text}")
+        writeln!(io::stderr(), "{priority}{kind}: {text}")
     };
 }
 

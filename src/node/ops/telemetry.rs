@@ -3,6 +3,7 @@
 //! Lines pass through a bounded queue to a thread that writes them. If the reader of the log is slow or gone, lines are
 //! lost and counted. No task of the broker ever waits for the log.
 
+pub mod journal;
 mod rotation;
 
 use std::io::{self, Write};
@@ -46,7 +47,7 @@ impl Output {
             // After a failure the line goes to the present file, and the next line tries again.
             let _ = rotation::rotate_standard_error(file);
         }
-        io::stderr().write_all(line)
+        journal::Stderr.write_all(line)
     }
 }
 
