@@ -1,7 +1,7 @@
 //! Saves and restores what the Debian package runs beside a broker: the nightly backup, and the forwards and proxies with their files.
 //!
 //! A restore runs as root, and an intruder at the broker may have made the backup. So it takes no path and no unit from it: only
-//! plain names, and files that the broker's user may write anyway.
+//! plain names, and files that it writes as the user of their service.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -12,6 +12,7 @@ use glocal_enroll::folder::MARK;
 use glocal_fabric::words::join;
 use glocal_files::{PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
 use glocal_node::ops::protocol::streams::Keys;
+use glocal_node::os::owner::other_owner;
 use glocal_node::os::proxies::{self, SERVICE_PROXY_DIRECTORY};
 use glocal_proxy::mqtt::BROKER_FILE;
 use serde::{Deserialize, Serialize};
@@ -196,12 +197,19 @@ impl Template {
         }
         let directory = Path::new(self.directory);
         make_directory(directory, SECRET_DIRECTORY)?;
-        host.run("chown", &["glocal:", self.directory])?;
+        // After an upgrade, the service may still run as the broker's user, who then owns the directory.
+        if other_owner(directory).is_none() {
+            host.run("chown", &[&format!("glocal-{}:", self.command), self.directory])?;
+        }
         as_owner(directory, || {
             for (path, text) in files.iter().filter(|(path, _)| stays_below(path)) {
                 let file = directory.join(path);
                 make_directory(file.parent().unwrap_or(directory), SECRET_DIRECTORY)?;
                 write_missing(&file, text, SECRET)?;
+            }
+            // The broker must also report a proxy that does not start after the restore.
+            if self.directory == SERVICE_PROXY_DIRECTORY {
+                proxies::share_directory(directory)?;
             }
             Ok(())
         })

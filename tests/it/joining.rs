@@ -13,6 +13,7 @@ mod machine;
 mod many_devices;
 mod operation;
 mod oversight;
+mod packaged;
 mod problems;
 mod protocols;
 mod record;

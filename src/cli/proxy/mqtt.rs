@@ -22,6 +22,9 @@ use crate::owner::other_owner;
 use crate::runtime::block_on;
 use crate::usage;
 
+/// Each broker's directory has one of these. A broker stores `bundle.glocal` only when the fabric changes.
+const BROKER_FILES: [&str; 4] = ["bundle.glocal", "fetched.glocal", "node.toml", "incarnation"];
+
 /// Flags for MQTT.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -147,7 +150,8 @@ impl Args {
         let installation = DirArgs { dir: self.dir.clone() }.installation();
         if self.dir.is_some() {
             let dir = installation?.dir;
-            anyhow::ensure!(dir.join("bundle.glocal").exists(), "--dir: no broker has its files in {}", quoted(&dir));
+            let has_broker = BROKER_FILES.iter().any(|file| dir.join(file).exists());
+            anyhow::ensure!(has_broker, "--dir: no broker has its files in {}", quoted(&dir));
             // The broker's user must be able to read the record, and could lead root to any file.
             anyhow::ensure!(other_owner(&dir).is_none(), "--dir: run the proxy as the owner of {}", quoted(&dir));
             return Ok(Some(dir));

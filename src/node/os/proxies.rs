@@ -2,9 +2,11 @@
 //! their files.
 //!
 //! A proxy talks to strangers, so its record is not trusted. It holds the lock of a second file while it runs.
+//! The package's proxies have their own user. The broker's user is in their group, which may read the records.
 
-use std::fs::{File, TryLockError};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::{File, Permissions, TryLockError};
+use std::io;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
@@ -17,6 +19,10 @@ const PROXY_RECORD_BYTES_MAX: u64 = 64 * 1024;
 
 /// Directory of the records, in `state_dir`.
 pub const DIRECTORY: &str = "proxies";
+/// Mode of that directory.
+const DIRECTORY_MODE: u32 = 0o750;
+/// Mode of a record and of its lock file.
+pub const FILE_MODE: u32 = 0o640;
 /// The `state_dir` of the package's broker.
 pub const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
 /// Directory of the package's proxies, which cannot reach that one. It has their records.
@@ -63,6 +69,16 @@ impl Found {
     pub fn is_running(&self) -> bool {
         open(&lock_of(&self.file)).is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
+}
+
+/// Creates [`DIRECTORY`] in `parent` if it is missing, and lets the group read it regardless of the umask.
+///
+/// # Errors
+/// The error of the file system.
+pub fn share_directory(parent: &Path) -> io::Result<()> {
+    let directory = parent.join(DIRECTORY);
+    glocal_files::make_directory(&directory, DIRECTORY_MODE)?;
+    std::fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE))
 }
 
 /// Returns the file that the proxy of a record locks.

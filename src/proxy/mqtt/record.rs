@@ -1,12 +1,13 @@
 //! Keeps the proxy's record beside its broker up to date.
 
-use std::fs::File;
-use std::io;
+use std::fs::{File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
-use glocal_files::{PUBLIC, SECRET_DIRECTORY};
-use glocal_node::os::proxies::{self, DIRECTORY, Record, lock_of};
+use glocal_files::Draft;
+use glocal_node::os::proxies::{self, DIRECTORY, FILE_MODE, Record, lock_of};
 
 use super::{Parts, Proxy, Settings};
 use crate::ProxyError;
@@ -22,7 +23,7 @@ pub(super) async fn keep(proxy: &Proxy, directory: &Path, options: Vec<String>) 
         proxy.ports.first().map(|(_, address)| format!("{}-{}", address.ip(), address.port())).unwrap_or_default();
     let file = directory.join(DIRECTORY).join(format!("{}.json", address.replace("::", "ip6-").replace(':', ".")));
     let begin = async {
-        glocal_files::make_directory(&directory.join(DIRECTORY), SECRET_DIRECTORY)?;
+        proxies::share_directory(directory)?;
         let lock = lock(&lock_of(&file)).await?;
         let record = Record { problems: proxy.parts.troubles(), ..record_of(&proxy.settings, options)? };
         write(&file, &record)?;
@@ -36,6 +37,7 @@ pub(super) async fn keep(proxy: &Proxy, directory: &Path, options: Vec<String>) 
 
 async fn lock(path: &Path) -> io::Result<File> {
     let lock = File::options().append(true).create(true).open(path)?;
+    lock.set_permissions(Permissions::from_mode(FILE_MODE))?;
     for _ in 0..LOCK_ATTEMPTS {
         if lock.try_lock().is_ok() {
             return Ok(lock);
@@ -58,7 +60,10 @@ fn record_of(settings: &Settings, options: Vec<String>) -> io::Result<Record> {
 }
 
 fn write(file: &Path, record: &Record) -> io::Result<()> {
-    glocal_files::replace(file, &serde_json::to_vec_pretty(record)?, PUBLIC)
+    let mut draft = Draft::begin(file, FILE_MODE)?;
+    draft.set_mode(FILE_MODE)?;
+    draft.write_all(&serde_json::to_vec_pretty(record)?)?;
+    draft.replace()
 }
 
 /// Deletes the records that this proxy has left with other ports.
