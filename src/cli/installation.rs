@@ -231,13 +231,12 @@ impl Installation {
             succeed(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
             succeed(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"]))
                 .hint(hint)?;
+            // systemd counts a waiting broker as started, so that it delays neither the boot nor an upgrade.
+            self.refuse_waiting()?;
             note("The service 'glocal' is running. 'glocal status' shows its state.");
             return Ok(ExitCode::SUCCESS);
         }
-        if let Some(reason) = super::socket::reason_to_wait(&self.socket()) {
-            let error = anyhow::anyhow!("a broker is already in '{}', but {reason}", self.dir.display());
-            return Err(error).hint(format!("it starts by itself; 'glocal stop{}' ends it", self.flag()));
-        }
+        self.refuse_waiting()?;
         if self.is_running() {
             note("The broker is already running.");
             return Ok(ExitCode::SUCCESS);
@@ -253,6 +252,17 @@ impl Installation {
         }
         note("The broker now runs in this terminal, and Ctrl-C stops it. The same command starts it again.\n");
         Err(broker.exec()).context("cannot start the broker")
+    }
+
+    /// Fails with the reason if the broker waits before its start.
+    fn refuse_waiting(&self) -> anyhow::Result<()> {
+        let Some(reason) = super::socket::reason_to_wait(&self.socket()) else { return Ok(()) };
+        let error = anyhow::anyhow!("the broker in '{}' serves no clients: {reason}", self.dir.display());
+        Err(error).hint(format!(
+            "set this machine's clock if it is wrong, or let it reach the controller. The broker then starts by itself; \
+             'glocal stop{}' ends it",
+            self.flag()
+        ))
     }
 
     /// Stops the service, if the broker is one.

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use glocal_controller::follower::Wait;
 use glocal_node::Node;
 use glocal_node::config::{self, Config};
-use glocal_node::ops::service::ServiceManager;
+use glocal_node::ops::service::{START_PATIENCE, ServiceManager};
 use glocal_node::ops::telemetry;
 use glocal_node::ops::waiting::WaitingSocket;
 use glocal_node::os::descriptors;
@@ -25,6 +25,8 @@ mod signals;
 
 /// Maximum time for writing the final error of a failed broker to standard error.
 const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval at which a waiting broker checks if a call to its controller has failed.
+const WAIT_LOOK: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -81,7 +83,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let threads = loaded.config.runtime_threads;
     let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
     let manager = manager.transpose().context("NOTIFY_SOCKET")?;
-    let Some(config) = caught_up(loaded.config, &define, &mut signals, manager.as_deref())? else {
+    let Some(config) = caught_up(loaded.config, &define, &mut signals, manager.as_deref(), report_ready)? else {
         return Ok(ExitCode::SUCCESS);
     };
     let prepared = glocal_node::prepare(config)?.with_overrides(define);
@@ -138,6 +140,7 @@ fn caught_up(
     define: &[(String, String)],
     signals: &mut Signals,
     manager: Option<&ServiceManager>,
+    is_detached: bool,
 ) -> anyhow::Result<Option<Config>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut has_waited = false;
@@ -153,6 +156,7 @@ fn caught_up(
             result = glocal_controller::catch_up(&config, &wait) => anyhow::Ok(Some(result?)),
             () = signals.leave() => Ok(None),
             failed = shown => match failed? {},
+            never = release_command(&wait), if is_detached => match never {},
         }
     })?;
     if let Some(manager) = manager.filter(|_| has_waited) {
@@ -174,12 +178,23 @@ async fn show_wait(
     let socket = WaitingSocket::open(&config.state_dir)?;
     let extend_start = async {
         let Some(manager) = manager else { return std::future::pending().await };
-        manager.waiting("the controller to renew this broker's files", watchdog()).await
+        let status = || format!("Waiting for the controller with no port open, because {}", wait.borrow().cause());
+        manager.waiting(status, watchdog()).await
     };
     tokio::select! {
         never = socket.serve(|| wait.borrow().to_string()) => Ok(never),
         never = extend_start => Ok(never),
     }
+}
+
+/// Tells the command that has started this broker if the wait will be long. A first call that is only slow does not count.
+async fn release_command(wait: &RefCell<Wait>) -> Infallible {
+    tokio::time::sleep(START_PATIENCE).await;
+    while !wait.borrow().has_failed() {
+        tokio::time::sleep(WAIT_LOOK).await;
+    }
+    super::installation::detach::report_waiting();
+    std::future::pending().await
 }
 
 /// Returns the time limit of the service manager's watchdog for this process, as in sd_watchdog_enabled(3).

@@ -56,6 +56,18 @@ pub struct Wait {
 }
 
 impl Wait {
+    /// Returns the reason, without the error of the last call.
+    #[must_use]
+    pub fn cause(&self) -> &str {
+        &self.cause
+    }
+
+    /// Returns true if a call has failed.
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
     fn begin(&mut self, cause: String) {
         tracing::warn!("{cause}: asking the controller for a new one");
         self.cause = cause;
@@ -188,7 +200,6 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
     store_successors(config, &options, &authorities)?;
     let roots = first_roots(config).unwrap_or(roots);
     let mut options = credentials(config, &roots)?;
-    // A successor may be in another file than the one that this configuration names. A new certificate then takes its place.
     let mut chain = Chain::of(&options)?;
     if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
         chain = new_certificate(config, &options).await?;
@@ -211,7 +222,10 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
 fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
     let now = unix_now();
     let (begins, ends) = (chain.name().not_before, chain.ends());
-    if !(begins..=ends).contains(&now) {
+    if now < begins {
+        return Some(format!("this machine's clock shows {now}, but the certificate begins at {begins}"));
+    }
+    if ends < now {
         return Some(format!("the certificate is valid only from {begins} to {ends}"));
     }
     roots.dates().all(|(_, ends)| ends < now).then(|| "the root has expired".to_owned())
@@ -219,7 +233,7 @@ fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
 
 fn bundle_defect(config: &Config, roots: &Roots, chain: &Chain) -> Option<String> {
     if has_only_expired_bundles(config, roots) {
-        return Some("the bundle has expired".to_owned());
+        return Some(format!("the bundle has expired, or is not valid yet, by this machine's clock of {}", unix_now()));
     }
     // After a rekey, the broker may have stopped between its new certificate and its new bundle.
     let head = newest_head(config, roots)?;
@@ -404,6 +418,8 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Res
     let answer = tokio::select! {
         answer = poller.poll_dated::<NodeFiles>(&path, |date| clock.note(unix_now(), date)) => answer,
         () = rest::until(context, fetched, true), if !rests => return Ok(()),
+        // The open request would fail when its certificate expires.
+        () = credentials::replaced(context) => return Ok(()),
         () = controller_returns(context), if !tag.is_empty() => {
             // The open request may wait at the controller's old address.
             fetched.tag.clear();

@@ -12,6 +12,7 @@ pub mod paced;
 pub mod proxies;
 pub(crate) mod random;
 pub(crate) mod reasons;
+pub(crate) mod restored_clock;
 pub mod socket;
 pub mod state;
 pub mod user;

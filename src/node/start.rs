@@ -155,10 +155,11 @@ pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
     let name = config.node_key.path().map_or_else(|| "node_key".to_owned(), |file| file.display().to_string());
     let secret = config.node_key.read().map_err(|error| failed(Flaw::KeyUnreadable(error).of(&name)))?;
     let key = NamedPem { name: &name, pem: secret.reveal().as_bytes() };
-    let identity = NodeIdentity::load_with_key(&config.node_certificate, key, unix_now()).map_err(failed)?;
+    let certificate = config.certificate_file();
+    let identity = NodeIdentity::load_with_key(&certificate, key, unix_now()).map_err(failed)?;
     if *identity.node() != config.node {
         let flaw = Flaw::Misconfigured { configured: config.node.clone(), certified: identity.node().clone() };
-        return Err(failed(flaw.of(config.node_certificate.display())));
+        return Err(failed(flaw.of(certificate.display())));
     }
     Ok(identity)
 }

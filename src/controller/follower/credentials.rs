@@ -22,13 +22,23 @@ pub(super) fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptio
     trusted.retain(|root| roots.keys().any(|key| glocal_pki::key_of(root) == Some(key)));
     let options = ConnectOptions::new(Vec::new(), PemSource::Text(pki::all_to_pem(&trusted)));
     let options =
-        options.identity(PemSource::File(config.node_certificate.clone()), PemSource::Text(key.reveal().to_owned()));
+        options.identity(PemSource::File(config.certificate_file()), PemSource::Text(key.reveal().to_owned()));
     Ok(with_proxy(options, config.proxy.as_ref()))
 }
 
 /// Returns the options for the calls of a running broker.
 pub(super) fn running(context: &Context) -> Result<ConnectOptions, EnrollError> {
     credentials(&context.config(), &context.trust().signers())
+}
+
+/// Waits until the running broker has another certificate.
+pub(super) async fn replaced(context: &Context) {
+    let mut changes = context.changes.subscribe();
+    let first = context.trust().identity().chain().to_vec();
+    while context.trust().identity().chain() == first {
+        // The context keeps the sender alive.
+        let _ = changes.changed().await;
+    }
 }
 
 /// Returns the roots of a broker that does not run yet, or `None` if their file cannot be read.

@@ -2,7 +2,7 @@
 //! addresses of other brokers, and a renewed certificate.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use glocal_core::access::identity::{KeyId, certificate_facts};
 use glocal_core::format;
@@ -26,13 +26,23 @@ pub const RENEWED_CERTIFICATE: &str = "renewed.pem";
 pub(super) fn complete(config: &mut Config) {
     config.fetched_addresses = addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
     config.fetched_tunnels = addresses(&config.state_dir.join(TUNNELS)).unwrap_or_default();
-    let renewed = config.state_dir.join(RENEWED_CERTIFICATE);
-    if let Some((key, rank)) = key_and_rank(&renewed)
-        && let Some((configured_key, configured_rank)) = key_and_rank(&config.node_certificate)
-        && key == configured_key
-        && rank > configured_rank
-    {
-        config.node_certificate = renewed;
+    config.node_certificate = config.certificate_file();
+}
+
+impl Config {
+    /// Returns the file with the broker's newest certificate. A renewal can change it before the configuration is loaded
+    /// again, and a broker whose bundle has expired cannot apply a new configuration.
+    #[must_use]
+    pub fn certificate_file(&self) -> PathBuf {
+        let renewed = self.state_dir.join(RENEWED_CERTIFICATE);
+        if let Some((key, rank)) = key_and_rank(&renewed)
+            && let Some((configured_key, configured_rank)) = key_and_rank(&self.node_certificate)
+            && key == configured_key
+            && rank > configured_rank
+        {
+            return renewed;
+        }
+        self.node_certificate.clone()
     }
 }
 

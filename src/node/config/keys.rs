@@ -29,6 +29,7 @@ const MQTT_RECORD_BYTES_MAX: usize = 16 * 1024;
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[
     ("GLOCAL_BACKUP_KEY", "key for `backup` and `restore`, in place of `--key-file`"),
     ("GLOCAL_CERT", "certificate file for client commands"),
+    ("GLOCAL_CLOCK_RESTORED", "file in which the package records that it has restored the clock at boot"),
     ("GLOCAL_CONFIG_DIR", "directory for the saved contexts of client commands"),
     ("GLOCAL_CONTEXT", "saved context for client commands"),
     ("GLOCAL_DIR", "directory of this machine's broker, for `init`, `join` and the commands of operators"),

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 /// minutes by which new certificates are backdated.
 const SKEW_S_MIN: u64 = 120;
 
-/// Result of the latest comparison.
+/// Result of the latest comparison: the seconds by which this broker was ahead.
 #[derive(Debug, Default)]
-pub struct ClockComparison(Mutex<Option<Skew>>);
+pub struct ClockComparison(Mutex<Option<i64>>);
 
 /// Difference between two clocks that is large enough to be a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +22,17 @@ pub struct Skew {
 impl ClockComparison {
     /// Records what both clocks show at one moment.
     pub fn note(&self, own: UnixTime, controller: UnixTime) {
-        *self.0.lock() = Skew::new(own.0.saturating_sub(controller.0));
+        *self.0.lock() = Some(own.0.saturating_sub(controller.0));
     }
 
     /// Returns the difference, if it was a problem.
     pub fn skew(&self) -> Option<Skew> {
-        *self.0.lock()
+        self.0.lock().and_then(Skew::new)
+    }
+
+    /// Returns true if the clocks were compared, and their difference was harmless.
+    pub fn agrees(&self) -> bool {
+        self.0.lock().is_some_and(|ahead_s| Skew::new(ahead_s).is_none())
     }
 }
 

@@ -35,7 +35,7 @@ impl Reloader {
         let config = &held.raw;
         let trust = context.trust();
         let certificate = |source| StartError::Credential { key: "node_certificate", source };
-        if trust.identity().is_in(&config.node_certificate).map_err(certificate)? {
+        if trust.identity().is_in(&config.certificate_file()).map_err(certificate)? {
             return Ok(());
         }
         let identity = start::identity(config)?;
@@ -43,6 +43,8 @@ impl Reloader {
         let renewed = renewed.map_err(|source| StartError::of_trust(config, source))?;
         renewed.unlock(&context.shared.tenants(), context.clock.now());
         put_in_force(context, renewed);
+        // Connections to the controller must not go on with the old certificate.
+        context.changes.announce();
         Ok(())
     }
 }

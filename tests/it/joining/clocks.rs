@@ -1,5 +1,7 @@
 //! Certificates and bundles from a clock that was ahead.
 
+mod behind;
+
 use std::io::Write as _;
 use std::net::TcpStream;
 

@@ -38,7 +38,12 @@ impl Machine {
 
     /// Sets the clock to some days from now, also for running processes.
     pub(super) fn set_day(&self, day: impl Into<i64>) {
-        std::fs::write(self.path("clock.new"), format!("{:+}d\n", day.into())).unwrap();
+        self.set_offset(day.into() * 86_400);
+    }
+
+    /// Works as [`Self::set_day`] with seconds.
+    pub(super) fn set_offset(&self, seconds: i64) {
+        std::fs::write(self.path("clock.new"), format!("{seconds:+}\n")).unwrap();
         std::fs::rename(self.path("clock.new"), self.path("clock")).unwrap();
     }
 
@@ -84,9 +89,14 @@ impl Machine {
 
     /// Starts the broker, and does not wait for it.
     pub(super) fn spawn(&self, define: &[&str], env: &[(&str, &Path)]) -> Broker {
+        self.spawn_with(self.command(&[]), define, env)
+    }
+
+    /// Works as [`Self::spawn`] with a command that has no arguments yet.
+    pub(super) fn spawn_with(&self, mut command: Command, define: &[&str], env: &[(&str, &Path)]) -> Broker {
         let _ = std::fs::remove_file(self.path("ready"));
         let ready = format!("ready_file={}", self.path("ready").display());
-        let mut command = self.command(&["run", "-c", self.path("state/node.toml").to_str().unwrap()]);
+        command.args(["run", "-c", self.path("state/node.toml").to_str().unwrap()]);
         for setting in ["quic_port=0", "nats_port=0", "ops_listen=127.0.0.1:0", &ready].iter().chain(define) {
             command.args(["-D", setting]);
         }

@@ -83,6 +83,8 @@ catalogue! {
     System in System;
     /// The broker's clock differs from its controller's.
     ClockSkew in System;
+    /// The broker's clock runs from a saved time that was restored at boot.
+    ClockUnsynchronised in System;
     /// The broker's memory is nearly full.
     MemoryLow in System;
     /// The broker has nearly all sessions that it can have.

@@ -19,6 +19,7 @@ use crate::edges::status::Failure;
 use crate::limits::PROBLEM_CONNECTING_MS;
 use crate::ops::protocol::status::{BundleStatus, Cell, Outlook};
 use crate::os::last_backup::LastBackup;
+use crate::os::restored_clock::RestoredClock;
 use crate::trust::ending::Certificates;
 use crate::watch::absences::Grace;
 use crate::watch::incidents::IncidentKind;
@@ -36,6 +37,8 @@ pub(crate) struct Facts {
     pub(crate) remarks: Vec<Remark>,
     pub(crate) backup: Option<LastBackup>,
     pub(crate) clock_skew: Option<Skew>,
+    /// Present until the clock is corrected, or agrees with the controller's.
+    pub(crate) restored_clock: Option<RestoredClock>,
 
     /// The broker's certificate, if it needs attention.
     pub(crate) certificate: Option<OwnCertificate>,

@@ -26,6 +26,7 @@ use crate::limits::PROBLEM_LOOK_MS_MAX;
 use crate::ops::outlook::outlook;
 use crate::ops::protocol::status::{BundleStatus, Outlook};
 use crate::os::last_backup::LastBackup;
+use crate::os::restored_clock::RestoredClock;
 use crate::reload::awaited;
 use crate::streams::HomeRefusal;
 use crate::trust::{Trust, unix_now};
@@ -147,6 +148,7 @@ impl View<'_> {
             grace: self.grace.clone(),
             publishers: publishers::failing(self),
             clock_skew: context.controller.enrolment.clock.skew(),
+            restored_clock: RestoredClock::read().filter(|_| !context.controller.enrolment.clock.agrees()),
             mesh,
             store,
         };

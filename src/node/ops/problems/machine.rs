@@ -9,7 +9,7 @@ const DAY_S: u64 = 86_400;
 const BACKUP_AGE_DAYS_MAX: u64 = 2;
 
 pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
-    [lost_files(facts), clock(facts), old_backup(facts)].into_iter().flatten()
+    [lost_files(facts), clock(facts), restored_clock(facts), old_backup(facts)].into_iter().flatten()
 }
 
 fn lost_files(facts: &Facts) -> Option<Problem> {
@@ -24,6 +24,16 @@ fn clock(facts: &Facts) -> Option<Problem> {
     let text = facts.clock_skew?.to_string();
     let step = Step::at("timedatectl", "here and at the controller");
     Some(Problem::new(Level::Warning, Reason::ClockSkew, "The clocks differ", &text, step).text(text))
+}
+
+fn restored_clock(facts: &Facts) -> Option<Problem> {
+    let clock = facts.restored_clock?;
+    let title = format!("The clock is not synchronised since it was restored to {} at boot", clock.restored);
+    let cause = "It lacks the time for which the machine was off, so messages get early times, and expiry runs late. \
+                 Set the clock, or let it reach a time server.";
+    let step = Step::shell("timedatectl".to_owned());
+    let problem = Problem::new(Level::Warning, Reason::ClockUnsynchronised, title, cause, step);
+    Some(problem.since(Some(clock.elapsed_s)))
 }
 
 fn old_backup(facts: &Facts) -> Option<Problem> {
