@@ -3,21 +3,39 @@
 #
 # Each function takes a processor, and a directory for its work with the binary 'glocal' and THIRD-PARTY-NOTICES. It writes to DIST.
 
+# The units of systemd. They are in the Debian package, and beside it.
+UNITS=("$REPO"/run/package/*.service "$REPO"/run/package/*/*.{service,timer})
+# Debian demands an address, and the project has none. Whoever distributes the package sets these two variables.
+MAINTAINER="${DEBFULLNAME:-The Glocal maintainers} <${DEBEMAIL:-maintainers@glocal.example.org}>"
+
 # Prints the files of the manual, and the pages outside docs that it links to.
 manual_files() {
     printf '%s\n' ./*.md .github/*.md certs/README.md mesh-configs/README.md src/*/*.md tests/README.md tests/*/README.md LICENSE
     find docs \( -name '.*' -o -name node_modules -o -name __pycache__ \) -prune -o -type f -print
 }
 
+debian_changelog() {
+    cat <<END
+glocal ($VERSION-1) unstable; urgency=medium
+
+  * CHANGELOG.md lists the changes.
+
+ -- $MAINTAINER  $(date --utc --rfc-email --date "@$SOURCE_DATE_EPOCH")
+END
+}
+
 # debian_files ARCH BINARY TREE
 debian_files() {
     local share=$3/usr/share file
     install -D "$2" "$3/usr/bin/glocal"
-    install -D -m 644 -t "$3/lib/systemd/system" run/package/glocal{,-forward@,-proxy@}.service run/package/{renew,backup}/*
+    install -D -m 644 -t "$3/lib/systemd/system" "${UNITS[@]}"
+    install -D -t "$3/usr/libexec/glocal" run/package/{clock/glocal-clock,glocal-separate-users}
+    install -D -m 644 run/package/lintian-overrides "$share/lintian/overrides/glocal"
     install -D -m 644 -t "$share/glocal/monitoring" run/package/monitoring/*
-    install -D -m 644 -t "$share/glocal" run/package/{compose,kubernetes}.yaml
+    install -D -m 644 -t "$share/glocal" run/package/{compose.yaml,kubernetes.yaml,shared-user.conf}
     manual_files | while read -r file; do install -D -m 644 "$file" "$share/doc/glocal/$file"; done
-    cat - LICENSE <<<$'Copyright: The Glocal maintainers\nLicense: Apache-2.0\nComment: THIRD-PARTY-NOTICES has the terms of the dependencies.\n' >"$share/doc/glocal/copyright"
+    install -m 644 -t "$share/doc/glocal" run/package/copyright
+    debian_changelog | gzip -9n >"$share/doc/glocal/changelog.Debian.gz"
 
     mkdir -p "$share"/{man,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     run_for "$1" "$2" man "$share/man/man1" >/dev/null
@@ -38,9 +56,9 @@ pack_debian() {
 Package: glocal
 Version: $VERSION-1
 Architecture: $1
-Maintainer: The Glocal maintainers
+Maintainer: $MAINTAINER
 Installed-Size: $kib
-Depends: adduser, init-system-helpers
+Depends: adduser, init-system-helpers (>= 1.52)
 Section: net
 Priority: optional
 Description: $SUMMARY

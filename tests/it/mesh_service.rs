@@ -75,10 +75,27 @@ async fn systemd_accepts_the_unit_of_a_proxy() {
     check_unit(&directory.path().join("glocal-proxy@plant.service"), &unit).await;
 }
 
+#[tokio::test]
+async fn systemd_accepts_the_units_that_may_run_as_root() {
+    needs!("systemd-analyze");
+    let directory = tempfile::tempdir().unwrap();
+    for (name, unit) in [
+        ("glocal-renew@anna.service", include_str!("../../run/package/renew/glocal-renew@.service")),
+        ("glocal-backup.service", include_str!("../../run/package/backup/glocal-backup.service")),
+    ] {
+        let unit = with_built_program(unit, directory.path());
+        // They write to places that the user chooses, and act as the owners of files.
+        check_exposure(&directory.path().join(name), &unit, "--threshold=25").await;
+    }
+}
+
 async fn check_unit(file: &Path, unit: &str) {
+    check_exposure(file, unit, "--threshold=15").await;
+}
+
+async fn check_exposure(file: &Path, unit: &str, threshold: &str) {
     std::fs::write(file, unit).unwrap();
-    for arguments in [["verify", "--man=no", "--recursive-errors=no"], ["security", "--offline=yes", "--threshold=15"]]
-    {
+    for arguments in [["verify", "--man=no", "--recursive-errors=no"], ["security", "--offline=yes", threshold]] {
         let output = Command::new("systemd-analyze").args(arguments).arg(file).output().await;
         let output = output.expect("systemd-analyze is needed: apt-get install systemd");
         // Unknown keys and wrong values are only warnings.

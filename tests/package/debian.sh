@@ -15,7 +15,7 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$2/upper,workdir=$2/scratch" "$
 mount --rbind /dev "$ROOT/dev"
 cp "$1" "$ROOT/glocal.deb"
 mkdir -p "$ROOT/run/systemd/system"
-printf '#!/bin/sh\necho "$*" >/asked\n' >"$ROOT/usr/bin/deb-systemd-invoke"
+printf '#!/bin/sh\necho "$*" >>/asked\n' >"$ROOT/usr/bin/deb-systemd-invoke"
 # Container images tell dpkg to leave out documents.
 rm -f "$ROOT"/etc/dpkg/dpkg.cfg.d/*
 
