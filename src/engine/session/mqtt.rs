@@ -17,6 +17,7 @@
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
 //! | `output`, `outbox`, `reading` | deliveries, with retained messages |
+//! | `site_states` | the topics that show which sites are reachable |
 //! | `store`, `attachment`, `register`, `overlap` | the session at a broker with a session store |
 //! | `notes`, `away`, `will` | events from other tasks; the time without a connection; the will |
 
@@ -59,6 +60,7 @@ mod reading;
 mod register;
 mod repeats;
 mod share;
+mod site_states;
 mod state;
 mod store;
 mod subscribe;

@@ -10,6 +10,7 @@ use glocal_core::quota::memory::{Account, NameClaim, Reserved};
 use glocal_wire::mqtt::names::{TopicError, name_into};
 use glocal_wire::mqtt::{MqttError, Publish, Qos, headers, id};
 
+use super::site_states::is_site_state;
 use crate::message::asked::WILL_NUMBER;
 use crate::session::client::Outgoing;
 
@@ -66,6 +67,9 @@ impl From<TopicError> for Untranslated {
 /// [`Untranslated`].
 pub(super) fn translate(publish: &Publish<'_>, name: &mut Vec<u8>) -> Result<Extras, Untranslated> {
     name_into(publish.topic, name)?;
+    if is_site_state(name) {
+        return Err(Untranslated::Denied(Deny::ReservedTopic));
+    }
     let mut reply = Vec::new();
     if let Some(topic) = publish.properties.text(id::RESPONSE_TOPIC) {
         name_into(topic, &mut reply)?;

@@ -6,6 +6,7 @@
 use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::deny::Deny;
 use glocal_core::mqtt::{PAGE_REQUEST, RESPONSE_HEADER, Retained};
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::inbox::Lanes as _;
@@ -18,9 +19,10 @@ use glocal_wire::nats::header_value;
 
 use super::end::MqttEnd;
 use super::outbox::Arrival;
+use super::site_states::{self, Notification, is_site_state};
 use super::state::{Phase, State};
 use crate::deliver::transit;
-use crate::limits::{WORK_KEPT, WORK_SESSION_COPY};
+use crate::limits::{WORK_DECISION, WORK_KEPT, WORK_OPERATION, WORK_SESSION_COPY};
 use crate::message::asked::Asked;
 use crate::message::record::{Record, Retain};
 use crate::session::client::{Effects, Identity};
@@ -67,15 +69,22 @@ impl State {
     fn has_output(&self, lanes: &SessionLanes) -> bool {
         let is_open = self.outbox.is_open(&self.terms);
         self.outbox.may_resend(&self.terms)
-            || (is_open && (self.outbox.has_backlog() || self.reading.has_page()))
+            || (is_open && (self.outbox.has_backlog() || self.reading.has_page() || self.has_site_states()))
             || next_lane(lanes, is_open).is_some()
+    }
+
+    /// Returns true if states of sites are due. They must not precede the `SUBACK` of their subscription.
+    fn has_site_states(&self) -> bool {
+        self.site_states.as_ref().is_some_and(|states| states.has_output()) && self.deferred.is_none()
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
         let own = match self.phase {
-            Phase::Greeting(_) => [None, None],
-            Phase::Connected => [self.looks_at, self.reading.wakes_at()],
-            Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None],
+            Phase::Greeting(_) => [None; 3],
+            Phase::Connected => {
+                [self.looks_at, self.reading.wakes_at(), self.site_states.as_ref().map(|states| states.looks_at())]
+            }
+            Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None, None],
         };
         own.into_iter()
             .chain([
@@ -103,6 +112,9 @@ impl State {
             written: [0; 4],
             delivered: Volume::default(),
         };
+        self.look_at_sites(&mut turn);
+        // A long queue must not delay the news of an outage.
+        self.send_site_states(&mut turn);
         self.send_held(&mut turn);
         let is_left = self.send_lanes(&mut turn);
         while self.send_page(&mut turn) {}
@@ -114,6 +126,66 @@ impl State {
         self.report_to_store(now);
         self.charge_memory();
         self.look(is_left, now)
+    }
+
+    fn look_at_sites(&mut self, turn: &mut Turn<'_>) {
+        let Some(states) = self.site_states.as_mut().filter(|states| states.looks_at() <= turn.now) else { return };
+        let present = site_states::reachability(&self.identity.shared, self.client.tenant());
+        turn.effects.batch.work.add_many(present.len(), WORK_OPERATION);
+        states.update(present, turn.now);
+    }
+
+    fn send_site_states(&mut self, turn: &mut Turn<'_>) {
+        while self.has_site_states()
+            && turn.has_room()
+            && self.outbox.is_open(&self.terms)
+            && let Some(notification) = self.site_states.as_mut().and_then(|states| states.pop())
+        {
+            turn.effects.batch.work.add(WORK_DECISION);
+            self.send_site_state(&notification, turn);
+        }
+    }
+
+    /// Sends one copy for all subscriptions that match, if the client may read it.
+    fn send_site_state(&mut self, notification: &Notification, turn: &mut Turn<'_>) {
+        let name = notification.name.as_bytes();
+        let Ok(parsed) = RawName::parse(name) else { return };
+        let mut tags = Vec::new();
+        for (tag, filters) in notification.subscriptions.iter().filter_map(|sid| self.tags.get(sid)) {
+            turn.effects.batch.work.add_many(filters.len(), WORK_OPERATION);
+            if filters.iter().any(|filter| filter.matches(parsed)) {
+                tags.push(*tag);
+            }
+        }
+        let Some(granted) = tags.iter().map(|tag| tag.options.qos).max() else { return };
+        if !may_read(&self.identity, name) {
+            return;
+        }
+        let is_retained = notification.is_retained || tags.iter().any(|tag| tag.options.retain_as_published);
+        let ids: Vec<u8> = tags.iter().filter(|tag| tag.id != 0).flat_map(|tag| tag.id.to_be_bytes()).collect();
+        let record = Record {
+            qos: granted.min(Qos::One),
+            retain: if is_retained { Retain::Always } else { Retain::Never },
+            share: None,
+            ids: &ids,
+            name,
+            reply: &[],
+            headers: &[],
+            payload: notification.payload,
+        };
+        self.client.tenant().counters().class(Class::Ctrl).delivered.add(1);
+        self.send(&record, Arrival { class: Class::Ctrl, at: turn.now, age_ms: 0, entry: None }, turn);
+    }
+
+    /// Returns true if a published message poses as the state of a site, and counts it as withheld. Other protocols and
+    /// brokers of earlier releases accept such names.
+    #[inline]
+    fn withholds_forgery(&self, name: &[u8]) -> bool {
+        let is_forged = is_site_state(name);
+        if is_forged {
+            self.client.tenant().counters().withhold(Deny::ReservedTopic, 1);
+        }
+        is_forged
     }
 
     /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have changed since.
@@ -207,7 +279,8 @@ impl State {
 
     #[inline]
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
-        if self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival)) {
+        let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival));
+        if is_second_copy || self.withholds_forgery(record.name) {
             return arrival.entry.into_iter().for_each(|entry| self.outbox.give_up(entry, record.qos));
         }
         self.reading.note_live(record, arrival.at);
@@ -241,6 +314,9 @@ impl State {
             // The home has checked the reader, too, but it may have an older bundle.
             let is_hidden = names::is_reserved(name.as_bytes()) || !tag.takes(name.as_bytes());
             if is_hidden || self.reading.is_superseded(name) || !may_read(&self.identity, name.as_bytes()) {
+                continue;
+            }
+            if self.withholds_forgery(name.as_bytes()) {
                 continue;
             }
             let record = Record {

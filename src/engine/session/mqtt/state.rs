@@ -20,6 +20,7 @@ use super::message::Will;
 use super::outbox::Outbox;
 use super::overlap::Overlap;
 use super::reading::{Job, Reading};
+use super::site_states::SiteStates;
 use super::terms::Terms;
 use crate::message::record::Tag;
 use crate::message::sender::Sender;
@@ -75,9 +76,11 @@ pub(super) struct State {
 
     pub(super) outbox: Outbox,
     pub(super) reading: Reading,
+    /// Present while a subscription may match the state of a site.
+    pub(super) site_states: Option<Box<SiteStates>>,
     /// Time of the next look at lanes that the client does not empty.
     pub(super) looks_at: Option<Time>,
-    /// Memory of `outbox`, `reading`, `answers` and `overlap`.
+    /// Memory of `outbox`, `reading`, `answers`, `site_states` and `overlap`.
     charge: Charge,
 }
 
@@ -209,6 +212,7 @@ impl State {
             deferred: None,
             outbox: Outbox::default(),
             reading: Reading::default(),
+            site_states: None,
             looks_at: None,
         }
     }
@@ -226,8 +230,9 @@ impl State {
     /// Charges the memory that the session holds beside its lanes.
     pub(super) fn charge_memory(&mut self) {
         let ids_bytes = self.overlap.as_ref().map_or(0, |overlap| overlap.held_bytes());
-        self.charge
-            .set_held(self.outbox.held_bytes() + self.reading.held_bytes() + self.answers.held_bytes() + ids_bytes);
+        let states_bytes = self.site_states.as_ref().map_or(0, |states| states.held_bytes());
+        let messages_bytes = self.outbox.held_bytes() + self.reading.held_bytes() + self.answers.held_bytes();
+        self.charge.set_held(messages_bytes + ids_bytes + states_bytes);
     }
 
     /// Counts messages that the client will not get.

@@ -16,9 +16,10 @@ use super::message::Untranslated;
 use super::narrow::parts_of;
 use super::reading::Job;
 use super::share::group_of;
+use super::site_states::{self, SiteStates};
 use super::state::{Deferred, State};
 use crate::driver::Command;
-use crate::limits::{MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
+use crate::limits::{MQTT_NARROWED_PACKET_MAX, WORK_OPERATION, WORK_SUBSCRIPTION};
 use crate::message::record::{SIDS_PER_FILTER, Tag};
 use crate::session::client::Effects;
 
@@ -127,12 +128,25 @@ impl State {
         // The old subscription ends last, so that no message is missed.
         self.tags.insert(sid, (tag, Arc::clone(&filters)));
         let old = self.subscriptions.insert(text.into(), sid);
+        let wants_retained = tag.options.retain_handling == 0 || (tag.options.retain_handling == 1 && old.is_none());
+        if group.is_none() && site_states::may_match(filter) {
+            self.follow_sites(sid, wants_retained, now, effects);
+        }
         if let Some(old) = old {
             self.end_subscription(old, effects);
         }
-        let wants_retained = tag.options.retain_handling == 0 || (tag.options.retain_handling == 1 && old.is_none());
         let has_job = wants_retained && mapped.group.is_none() && self.client.tenant().section().streams.is_some();
         Ok((sid, has_job.then(|| Job::new(text, sid, filters, tag, now))))
+    }
+
+    /// Lets a subscription get the states of the tenant's sites.
+    fn follow_sites(&mut self, sid: u32, wants_retained: bool, now: Time, effects: &mut Effects) {
+        let states = self.site_states.get_or_insert_with(|| {
+            let present = site_states::reachability(&self.identity.shared, self.client.tenant());
+            effects.batch.work.add_many(present.len(), WORK_OPERATION);
+            Box::new(SiteStates::new(present, now))
+        });
+        states.subscribe(sid, wants_retained);
     }
 
     /// Returns the first number for a new filter. The number 0 belongs to the subscription for takeover messages.
@@ -189,6 +203,10 @@ impl State {
 
     fn end_subscription(&mut self, first: u32, effects: &mut Effects) {
         let Some((_, filters)) = self.tags.remove(&first) else { return };
+        if let Some(states) = &mut self.site_states {
+            states.unsubscribe(first);
+        }
+        self.site_states.take_if(|states| states.is_unused());
         let session = self.identity.id;
         let sids = (first..=u32::MAX).take(filters.len());
         effects.commands.extend(sids.map(|sid| Command::Unsubscribe { session, sid, max: None }));
