@@ -145,7 +145,7 @@ pub(crate) fn complain(kind: &str, text: &str) {
     let priority = journal::prefix(match kind {
         "error" => Level::ERROR,
         // A filter for warnings should also show the next step after an error.
-        "warning" | "hint" => Level::WARN,
+        "warning" | "waiting" | "hint" => Level::WARN,
         _ => Level::INFO,
     });
     // If standard error is closed, the message cannot be delivered.
