@@ -101,6 +101,10 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   package    builds the packages for amd64 and arm64, and tests them: the Debian package, also under systemd, the image with the
              commands of the Compose file and of the Kubernetes manifest, and the demo under qemu (run/package.sh,
              tests/package/run.sh; three release builds, needs root). PACKAGES_DIR names packages to test instead
+  machines   on virtual machines with systemd, the Debian package runs the manual's commands at a hub and a site behind NAT. It keeps its
+             promises through power cuts, a boot in 1970, a purge, a restore and an upgrade, and podman runs the image
+             (tests/machines/run.sh; one release build, needs root on amd64). PACKAGES_DIR names packages to test instead, and
+             STATIC_BIN a static binary to pack
   manual     the manual builds with mdBook (run/manual.sh)
   rustdoc    the documentation of all crates builds without a warning
   deny       the dependencies keep to the licences, bans and sources in .deny.toml, and have no advisory. Advisories are left out
@@ -116,7 +120,7 @@ END
 }
 
 PARTS=(release clients upgrade failover links tiers cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
-    migrate timing modes tunnels matrix interference models rates http soak cellsoak differential fuzz package manual rustdoc deny workflow msrv)
+    migrate timing modes tunnels matrix interference models rates http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -477,6 +481,12 @@ part_differential() {
 part_package() {
     [ -n "${PACKAGES_DIR:-}" ] || run/package.sh --arch amd64 --arch arm64 || return 1
     tests/package/run.sh "${PACKAGES_DIR:-$TARGET_DIR/dist}"
+}
+
+# shellcheck disable=SC2329
+part_machines() {
+    [ -n "${PACKAGES_DIR:-}" ] || run/package.sh ${STATIC_BIN:+--binary "$STATIC_BIN"} || return 1
+    tests/machines/run.sh "${PACKAGES_DIR:-$TARGET_DIR/dist}"
 }
 
 # shellcheck disable=SC2329

@@ -17,6 +17,7 @@ declare -A PACKAGES=(
     [small_tls]='gcc libc6-dev libbearssl-dev libmbedtls-dev libwolfssl-dev'
     [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base [strace]=strace
     [java]=default-jdk-headless [systemd-nspawn]=systemd-container
+    [mmdebstrap]=mmdebstrap [mke2fs]=e2fsprogs [ssh]=openssh-client [lintian]=lintian
     [aarch64-linux-gnu-gcc]='gcc-aarch64-linux-gnu libc6-dev-arm64-cross' [qemu-aarch64]=qemu-user
     [x86_64-linux-gnu-gcc]='gcc-x86-64-linux-gnu libc6-dev-amd64-cross' [qemu-x86_64]=qemu-user
 )
