@@ -58,7 +58,6 @@ boot_after_join() {
     cut_power plant
     boot plant "$DEAD_RTC" offline
     check 'in 1970 and without a network, the site serves a device' soon publish clock-certificate
-    check 'its proxy serves one, too' soon publish_by_proxy plant plant clock-password
     check 'the clock is not before the join' is_between "$(site_time)" "$joined" "$(date +%s)"
     check 'no service has waited for the network' prints plant 'systemctl show --value --property ActiveState network-online.target' inactive
     check 'the status reports the restored clock' soon mentions plant 'sudo glocal status' 'clock.*(restored|synchronised)'
@@ -75,6 +74,7 @@ boot_after_correction() {
     boot plant "$DEAD_RTC" offline
     check 'the corrected time wins over a saved time and files from the future' has_restored "$corrected"
     check 'the site serves a device' soon publish clock-corrected
+    check 'its proxy serves one, too' soon publish_by_proxy plant plant clock-password
     set_clock "$(date +%s)"
     check 'a correction ends the problem in the status' soon status_lacks plant 'clock.*(restored|synchronised)'
 }
