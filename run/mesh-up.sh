@@ -15,7 +15,7 @@ usage: run/mesh-up.sh [NAME] [--dir DIR] [--plan FILE] [--dynamic]
                  single       one broker
                  two-global   two globals, each with a region
                  ring         five brokers in a ring
-                 tiers        two globals, a relay and two sites (docs/TIERS.md)
+                 tiers        two globals, a relay and two sites (docs/start/tiers.md)
   --dir DIR    where certificates, state, logs and pid files go (run/.state/NAME)
   --plan FILE  a plan of your own
   --dynamic    free ports instead of the plan's
@@ -48,7 +48,7 @@ NAME=${NAME:-two-region}
 if [ -z "$PLAN" ]; then
     case $NAME in
         single) PLAN=$REPO/mesh-configs/single.fabric.toml ;;
-        cell) die "the plan 'cell' needs your PostgreSQL database" 'adapt a copy as docs/CELL.md describes, and pass it with --plan' ;;
+        cell) die "the plan 'cell' needs your PostgreSQL database" 'adapt a copy as docs/operate/cell.md describes, and pass it with --plan' ;;
         *) PLAN=$REPO/mesh-configs/$NAME/fabric.toml ;;
     esac
 fi

@@ -16,7 +16,7 @@ usage() {
     cat <<'END'
 usage: run/package.sh [--arch amd64|arm64]… [--binary FILE]…
 
-Replaces target/dist by the packages that docs/INSTALL.md describes. Without options, it builds for this machine's processor.
+Replaces target/dist by the packages that docs/start/install.md describes. Without options, it builds for this machine's processor.
 
   --arch ARCH     builds for this processor. Another than the machine's needs a cross compiler, qemu-user, and Rust's standard
                   library for it, which comes from conda-forge if micromamba is installed, and otherwise from rustup

@@ -1,4 +1,4 @@
-/* Puts the functions of a single message on few pages. docs/CONTRIBUTING.md says why, and how tests/bench/hot_code.py writes this file. */
+/* Puts the functions of a single message on few pages. docs/internals/contributing.md says why, and how tests/bench/hot_code.py writes this file. */
 SECTIONS {
   .text.hot : {
     *(.text._RNvCs*_7___rustc12___rust_alloc*)

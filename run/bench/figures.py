@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the figures of docs/PERFORMANCE.md, and writes them into it.
+"""Measures the figures of docs/reference/performance.md, and writes them into it.
 
 The document names its own commands. Each block has this form, and the function NAME of tables.py makes the rows of its table from the
 command's output. Several tables can have one command. A block without a table is for a command that writes a page of its own.
@@ -75,7 +75,7 @@ def main() -> None:
     )
     parser.add_argument("--only", action="append", metavar="TEXT", help="only the commands with this text; may be repeated")
     parser.add_argument("--saved", action="store_true", help="takes the outputs of the last run")
-    parser.add_argument("--document", type=Path, default=REPO / "docs/PERFORMANCE.md", help="another document")
+    parser.add_argument("--document", type=Path, default=REPO / "docs/reference/performance.md", help="another document")
     parser.add_argument("--logs", type=Path, default=REPO / "target/figures", help="directory for the whole outputs")
     options = parser.parse_args()
 

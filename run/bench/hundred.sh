@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures what one site pays for the others. Each site is a real broker with three MQTT devices, and is set up as in docs/FACTORY.md.
+# Measures what one site pays for the others. Each site is a real broker with three MQTT devices, and is set up as in docs/start/factory.md.
 # The metered site 'ship' and the usual site 'shop' have links of their own, whose interfaces count the bytes.
 #
 # tier: complete

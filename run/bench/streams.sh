@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Durable streams: speed beside nats-server and PostgreSQL, fairness under a flood, and the cost of idle tenants, subjects and
-# streams. Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short. docs/PERFORMANCE.md has the method.
+# streams. Ends with lines "goal <name> <measured> <bound> ok|short"; fails when one is short. docs/reference/performance.md has the method.
 # shellcheck disable=SC2317 # parts are called by their names
 set -euo pipefail
 # Binaries that are named are taken as they are.

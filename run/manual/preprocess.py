@@ -4,7 +4,7 @@ Links in the pages are relative paths of the repository, so they work on its hos
 every other target a page in the book, and corrects the links:
 
     README.md           index.html
-    docs/TOUR.md        TOUR.html
+    docs/start/tour.md  start/tour.html
     tests/README.md     repository/tests/README.html    a page that docs/SUMMARY.md lists
     src/client/seal.rs  source/src/client/seal.rs.html  any other file that a page links to, as a listing
 
@@ -106,7 +106,7 @@ def main() -> None:
 
     targets: set[str] = set()
     for chapter in chapters(book["items"]):
-        if chapter["path"] == "COMMANDS.md" and (page := os.environ.get("COMMANDS_PAGE")):
+        if chapter["path"] == "reference/commands.md" and (page := os.environ.get("COMMANDS_PAGE")):
             chapter["content"] = Path(page).read_text(encoding="utf-8")
         targets |= move_into_book(chapter)
 

@@ -7,7 +7,7 @@
 # totals; the exit code is the number of failures.
 # Cases RB-37 (what dials again takes the place of the link it had) and FB-42 (a dead broker is detected on time at any load).
 #
-#   run/tests/federation_failover_test.sh --cycles 20 --load 500     one of the runs for the figures in docs/PERFORMANCE.md
+#   run/tests/federation_failover_test.sh --cycles 20 --load 500     one of the runs for the figures in docs/reference/performance.md
 #
 # tier: complete
 # needs: ip namespaces

@@ -20,7 +20,7 @@ ATTACK_S=2
 # The 99th percentile of the latency: at most this, or three times its value before the attack, whichever is more.
 LATENCY_MS_MAX=50
 NEW_SESSION_MS_MAX=500
-# A broker may use memory_bytes, and some for its tenants and neighbours (docs/LIMITS.md#memory).
+# A broker may use memory_bytes, and some for its tenants and neighbours (docs/reference/limits.md#memory).
 MEMORY_MIB=512
 RESIDENT_MIB_MAX=$((MEMORY_MIB + 2 * 192 + 1))
 
@@ -200,7 +200,7 @@ if wanted h1; then
     beside h1 'a stolen broker key announces senders without end' "${THIEF[@]}" h1
 fi
 
-# The operator does what docs/COPIED-FILES.md says of a stolen key, and starts no other broker again.
+# The operator does what docs/operate/copied-files.md says of a stolen key, and starts no other broker again.
 replace_key() {
     local home=$MESH_DIR/nodes/$A serial
     serial=$("$MESH_BIN" pki show "$home/node.pem" | awk '$1 == "serial" { print $2; exit }')

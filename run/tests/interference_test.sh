@@ -15,7 +15,7 @@ usage: run/tests/interference_test.sh [--short] [--stored] [--seeds SEED|FIRST..
 Each seed gives an actor and its steps in NATS, the native protocol, HTTP and MQTT. Seven seeds in a row have four shapes of rules, and
 a guest with each kind of grant. One of the two runs of a seed has its rules in the form for fleets.
 Without the actor, the others must see the same outside its names. With other secrets, the actor must
-get the same answers. docs/SECURITY.md lists what a store cannot hide.
+get the same answers. docs/reference/security.md lists what a store cannot hide.
 
   --seeds     the seeds to run, without END (default: seven, from TEST_SEED on)
   --minutes   begin no seed after this time

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # For each subject that a corporate CA may write, 'pki verify --explain' and the broker's log name the right one.
-# Without --short, a Vault server on loopback also runs the commands of docs/OWN-CA.md.
+# Without --short, a Vault server on loopback also runs the commands of docs/operate/own-ca.md.
 #
 # tier: complete
 # needs: jq openssl
@@ -47,7 +47,7 @@ vault_block() {
     commands=$(awk -v wanted="$1" '
         /^## / { in_section = ($0 == "## Vault") }
         /^```/ { in_block = ($0 == "```sh"); number += (in_section && in_block); next }
-        in_section && in_block && number == wanted' "$REPO/docs/OWN-CA.md")
+        in_section && in_block && number == wanted' "$REPO/docs/operate/own-ca.md")
     [ -n "$commands" ] && (cd "$RUN" && "${VAULT_ENV[@]}" bash -euo pipefail -c "$commands")
 }
 

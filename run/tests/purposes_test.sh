@@ -100,7 +100,7 @@ check 'the file still has no difference' on hq tenant diff "$MESH_DIR/run/progra
 say "── the manual's recipe for each client's own part"
 {
     cat "$FILE"
-    sed -n '/^### Give each client its own part/,/^```$/p' "$REPO/docs/TENANT-FILE.md" | sed '1,/^```toml/d; $d'
+    sed -n '/^### Give each client its own part/,/^```$/p' "$REPO/docs/reference/tenant-file.md" | sed '1,/^```toml/d; $d'
     printf '%s\n' '[[rule]]' 'effect = "allow"' 'access = "write"' 'bucket = "config"' 'filter = "{region}.{agent}.>"'
 } >"$MESH_DIR/run/parts.toml"
 must 'the rules are applied' on hq tenant apply "$MESH_DIR/run/parts.toml" --wait

@@ -15,7 +15,7 @@ usage: run/tests/streams_differential_test.sh [--cell] [--lone] [--site] [--seed
                                               [--minutes N] [--steps N,N…] [--patience SECONDS]
 
 Each seed gives a sequence of about 40 steps for each family. Answers, states, deliveries and stored messages must be equal on both
-servers, except for the differences in docs/JETSTREAM.md. Any other difference is shrunk to a few steps, and printed with the command
+servers, except for the differences in docs/reference/jetstream.md. Any other difference is shrunk to a few steps, and printed with the command
 that repeats it.
 
   --cell      the home is a cell on PostgreSQL, so each restart is a takeover

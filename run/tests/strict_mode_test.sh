@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Moves a mesh of one global and two regions from flat names to strict mode, region by region, while two tenants publish and
-# subscribe in ctrl and live. The steps are those of docs/CRESCO.md#from-flat-names-to-namespaces. Two of
+# subscribe in ctrl and live. The steps are those of docs/reference/cresco.md#from-flat-names-to-namespaces. Two of
 # them are undone and done again. No message is lost, doubled or out of order, and none reaches the other tenant. Ends with totals; the
 # exit code is the number of failures.
 #

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Isolation on the unchanged mesh of docs/TIERS.md: each client against each other client, tenant and broker.
+# Isolation on the unchanged mesh of docs/start/tiers.md: each client against each other client, tenant and broker.
 # All tenants use the same subjects. tests/it/isolation_matrix/tiers.rs tries all protocols and forms of names there.
 #
 # tier: complete

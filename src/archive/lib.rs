@@ -1,4 +1,4 @@
-//! Writes a tenant's streams and buckets as files that other programs can read, and reads them into a tenant again. `docs/EXPORT.md` has
+//! Writes a tenant's streams and buckets as files that other programs can read, and reads them into a tenant again. `docs/operate/export.md` has
 //! the layout.
 //!
 //! Both are ordinary clients. Neither keeps more than a batch of messages in memory, and each can be repeated after an interruption: an

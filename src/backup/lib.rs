@@ -1,4 +1,4 @@
-//! Saves a broker's files and streams, and brings them back. docs/FORMATS.md has the format.
+//! Saves a broker's files and streams, and brings them back. docs/internals/formats.md has the format.
 //!
 //! A backup is a sequence of *parts*: the broker's files, an export for each tenant, and the list. It lies in a directory with a file
 //! for each part, or passes a pipe as one stream. The list comes last and names all other parts, so without it there is no backup.

@@ -1,7 +1,7 @@
 //! Decides what a closed standard output means for each command.
 //!
 //! For a command that prints data, it is the ordinary end of a pipe. A command that changes something must not stop halfway, and report
-//! success. `docs/EXIT-CODES.md` has the promise of each.
+//! success. `docs/reference/exit-codes.md` has the promise of each.
 
 use clap::ArgMatches;
 
@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn no_command_that_the_manual_lists_as_changing_ends_with_its_reader() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/EXIT-CODES.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/exit-codes.md"))
+            .unwrap();
         let table = page.split("\n## ").find(|part| part.starts_with("Commands that change something")).unwrap();
         let cells = table.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
         let listed: Vec<_> =

@@ -38,7 +38,7 @@ Examples, on the machine where 'glocal init' has run:
   glocal fabric seal beta --at plant/b1,lab/b2
   glocal fabric remove broker lab/b2
 
-Examples with a plan, and files that you copy; docs/COPIED-FILES.md has a plan to start from:
+Examples with a plan, and files that you copy; docs/operate/copied-files.md has a plan to start from:
   glocal fabric plan plan.toml
   glocal fabric apply plan.toml --out fabric
   glocal fabric show fabric

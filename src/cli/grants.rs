@@ -25,7 +25,7 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
             "this needs a valid grant of the other tenant, and a broker that serves both tenants; check the tenant's name, too"
         }
         Deny::ConfinedTenant => {
-            "connect to a broker outside the other tenant's sites, such as its home; docs/PATHS.md says what works at a site"
+            "connect to a broker outside the other tenant's sites, such as its home; docs/concepts/paths.md says what works at a site"
         }
         Deny::SealedElsewhere => "connect to a broker that is a member of the sealed tenant",
         _ => return None,

@@ -80,7 +80,7 @@ impl ProxyArgs {
             proxy_password_file: self.proxy_password_file.as_deref().map(std::path::absolute).transpose()?,
             no_proxy: self.no_proxy.clone(),
         };
-        let proxy = keys.proxy().map_err(|error| usage(format!("{error:#}"), "see docs/FIREWALLS.md"))?;
+        let proxy = keys.proxy().map_err(|error| usage(format!("{error:#}"), "see docs/operate/firewalls.md"))?;
         Ok(ProxyKeys { proxy: proxy.as_ref().map(Proxy::to_string), ..keys })
     }
 
@@ -140,7 +140,7 @@ impl ProxyArgs {
 
     fn check_exceptions(&self) -> anyhow::Result<()> {
         let checked = Proxy::check_exceptions(self.no_proxy.as_deref().unwrap_or_default());
-        checked.map_err(|error| usage(format!("--no-proxy: {error}"), "see docs/FIREWALLS.md"))
+        checked.map_err(|error| usage(format!("--no-proxy: {error}"), "see docs/operate/firewalls.md"))
     }
 }
 

@@ -275,7 +275,7 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
 fn warn_of_foreign_addresses(hosts: &[String]) {
     for address in hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()) {
         if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
-            let advice = "unless a router forwards it, correct 'hosts' as docs/JOIN.md says";
+            let advice = "unless a router forwards it, correct 'hosts' as docs/start/join.md says";
             complain("warning", &format!("{address} is no address of this machine; {advice}"));
         }
     }
@@ -322,7 +322,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let differing = differences.into_iter().filter_map(|(flag, differs)| differs.then_some(flag));
     for flag in differing.chain(args.ports.differing(node)) {
         let dir = control.installation.dir.display();
-        let page = if flag == "--host" { "docs/JOIN.md" } else { "docs/OPERATIONS.md" };
+        let page = if flag == "--host" { "docs/start/join.md" } else { "docs/operate/fabric.md" };
         complain(
             "warning",
             &format!("{flag} has no effect, because '{dir}' already has a fabric; {page} says how to change it"),
@@ -427,7 +427,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
          glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
     );
     if node.listen.is_loopback() {
-        text += "Only this machine can connect. docs/JOIN.md says how to let others connect.\n";
+        text += "Only this machine can connect. docs/start/join.md says how to let others connect.\n";
     }
     let root_key = control.directory.path("root/root.key");
     if root_key.exists() {

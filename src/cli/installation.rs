@@ -201,7 +201,7 @@ impl Installation {
     fn config_text(&self, node: &NodeId, settings: &NodeSettings, paths: &Paths) -> anyhow::Result<String> {
         let quote = |text: &str| toml::Value::String(text.to_owned()).to_string();
         let mut text = format!(
-            "# Configuration of {node}. It is yours: Glocal never changes it. docs/CONFIG.md lists all keys.\n\
+            "# Configuration of {node}. It is yours: Glocal never changes it. docs/reference/configuration.md lists all keys.\n\
              # Without [[edges]], the broker has the edges of the bundle.\n\n"
         );
         writeln!(text, "regionname = {}", quote(node.region().as_str()))?;

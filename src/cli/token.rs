@@ -49,7 +49,7 @@ administrator of your tenant.";
 
 const NO_CONTROLLER: &str = "\
 use the context of an administrator that has joined with a token, or run this on the controller's machine, perhaps with --dir. \
-An administrator from a tenant's own CA calls https://<controller>:<enroll_port>/glocal/v1/tokens with 'curl --cert'; see docs/JOIN.md";
+An administrator from a tenant's own CA calls https://<controller>:<enroll_port>/glocal/v1/tokens with 'curl --cert'; see docs/start/join.md";
 
 /// Arguments of `glocal token`.
 #[derive(Debug, clap::Args)]
@@ -271,7 +271,7 @@ fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u3
         let is_closed = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
         if let Some(host) = args.hosts.iter().find(|host| is_closed && loopback(host).is_none()) {
             let error = anyhow::anyhow!("the controller listens on loopback, so a broker at {host} could not reach it");
-            return Err(error).hint("docs/JOIN.md says how to open the fabric to other machines");
+            return Err(error).hint("docs/start/join.md says how to open the fabric to other machines");
         }
         if args.hosts.is_empty() && broker.port.is_none() && plan.node(id).is_none() {
             check_default_port(plan)?;

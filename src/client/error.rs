@@ -217,7 +217,7 @@ pub struct Denied {
     pub access: Access,
     /// The subject or filter, as this client wrote it.
     pub subject: String,
-    /// Reason code from `docs/DENY-REASONS.md`.
+    /// Reason code from `docs/reference/deny-reasons.md`.
     pub code: String,
     /// Text of the refusal.
     pub text: String,

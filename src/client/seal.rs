@@ -1,5 +1,5 @@
 //! End-to-end encryption: *seals* (signs and encrypts) payloads so that only their recipients can read them, and opens them.
-//! `docs/SEALING.md` describes its use.
+//! `docs/develop/sealing.md` describes its use.
 //!
 //! The envelope is an ordinary payload, so brokers take no part. Nothing here returns a payload that was not sealed, and nothing
 //! trusts a name that a broker has given.

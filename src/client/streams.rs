@@ -1,5 +1,5 @@
 //! Client of the JetStream API for durable streams. It talks to the tenant's *home*, the broker that stores its streams, or to a *site*, a
-//! further store. `docs/STREAMS.md` describes the guarantees.
+//! further store. `docs/develop/streams.md` describes the guarantees.
 //!
 //! Every call waits for the home's answer, which follows the commit. No call is repeated silently.
 
@@ -266,7 +266,7 @@ impl Streams {
         parse(&self.request(publish).await?)
     }
 
-    /// Has the home check a set of changes as a whole, and with `makes` also make them. `docs/JETSTREAM.md` describes the body and the
+    /// Has the home check a set of changes as a whole, and with `makes` also make them. `docs/reference/jetstream.md` describes the body and the
     /// answer. `request` is the first of the changes. Only a home whose `USAGE` has `changes` may get it.
     ///
     /// # Errors

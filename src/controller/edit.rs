@@ -336,7 +336,7 @@ impl Draft {
         if let Some((home, first)) = homes.iter().find(|home| !members.contains(home)).zip(members.first()) {
             return Err(EditError(format!(
                 "{home} stores the streams of '{tenant}', so it must be a member; add it to --at, or first move the home to \
-                 a member such as {first} (docs/STORAGE.md, 'Move a home')"
+                 a member such as {first} (docs/operate/storage.md, 'Move a home')"
             )));
         }
         let mut sites = self.before.tenant(tenant.as_str()).into_iter().flat_map(|planned| &planned.sites);

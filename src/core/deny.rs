@@ -1,6 +1,6 @@
 //! Catalogue of the reasons for refusing an operation or a connection.
 //!
-//! Each entry has a code, a log text, a metric label and a row in `docs/DENY-REASONS.md`. A test compares them. Texts are those
+//! Each entry has a code, a log text, a metric label and a row in `docs/reference/deny-reasons.md`. A test compares them. Texts are those
 //! of Cresco where it has the same reason.
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Versions of stored formats. `docs/FORMATS.md` lists the formats.
+//! Versions of stored formats. `docs/internals/formats.md` lists the formats.
 //!
 //! A file without a version has version 1, and version 1 is written without one. A reader checks the version before
 //! anything else, because a later release may give every other byte a new meaning.

@@ -3,7 +3,7 @@
 //!
 //! Each member derives a key for each of its lanes from the tenant key and a random salt. The nonce is a counter that all threads
 //! share. A counter only grows, and a new one always gets a new salt, so no nonce repeats. The cryptography is behind
-//! [`TenantSecret`]. `docs/SEALING.md` has the rules.
+//! [`TenantSecret`]. `docs/develop/sealing.md` has the rules.
 
 use std::fmt;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ use crate::home::is_request;
 
 /// A count that only grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "docs/USAGE.md defines them")]
+#[expect(missing_docs, reason = "docs/operate/usage.md defines them")]
 pub enum Figure {
     AcceptedMessages,
     AcceptedBytes,

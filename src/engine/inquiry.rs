@@ -1,5 +1,5 @@
 //! Answers *inquiries*: diagnostic requests to one broker about a tenant, such as for its busiest sessions or for the route of a message.
-//! `docs/PROTOCOL.md` describes their JSON.
+//! `docs/reference/protocol.md` describes their JSON.
 //!
 //! A broker answers only from its own state, and asks no other broker. The asker goes from broker to broker, and joins the answers.
 //! Each broker decides for itself what the asker may see ([`Asker`]).

@@ -1,4 +1,4 @@
-//! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/ENROLMENT.md` describes them.
+//! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/reference/enrolment.md` describes them.
 //!
 //! Readers ignore unknown fields, except in `NewToken`, so a later release can add some.
 

@@ -1,5 +1,5 @@
-//! `glocal forward`: moves the messages of a stream to another tenant, in any fabric, or into PostgreSQL. `docs/PARTNERS.md` and
-//! `docs/SQL.md` are the guides.
+//! `glocal forward`: moves the messages of a stream to another tenant, in any fabric, or into PostgreSQL. `docs/operate/partners.md` and
+//! `docs/start/sql.md` are the guides.
 //!
 //! The source pulls from a durable consumer, and the receiver's side stores. Both work at the same time, with a bounded queue between
 //! them. A message is acknowledged only after the receiver's confirmation. A forward stores nothing itself: the consumer has its position,

@@ -1,4 +1,4 @@
-//! The HTTP/JSON API of a broker, for messages, streams and buckets. `docs/HTTP.md` describes the routes.
+//! The HTTP/JSON API of a broker, for messages, streams and buckets. `docs/develop/http.md` describes the routes.
 //!
 //! Each connection is a [`glocal_client::Client`] whose stream is a pipe to an ordinary session in the same task. This
 //! crate sees neither certificates nor policy, so a request can do only what its session can, and no header can name a

@@ -1,4 +1,4 @@
-//! Moves the streams and consumers of one account of a nats-server, the *server*, into a tenant. `docs/MIGRATE.md` is the guide.
+//! Moves the streams and consumers of one account of a nats-server, the *server*, into a tenant. `docs/develop/migrate.md` is the guide.
 //!
 //! It uses only the server's client API, and deletes and acknowledges nothing there. All progress is in the tenant's closed
 //! streams, so any call can be interrupted and repeated.

@@ -2,7 +2,7 @@
 //!
 //! Compilation is pure, and reports every error at once as `file:line: key: message`. Unknown and duplicate keys are
 //! refused at every depth. Precedence: `-D key=value`, then `GLOCAL_<KEY>`, then `CRESCO_<KEY>`, then the file, then the
-//! default in [`KEYS`]. `docs/CONFIG.md` is generated from the same table. No error, note or `Debug` text contains a secret.
+//! default in [`KEYS`]. `docs/reference/configuration.md` is generated from the same table. No error, note or `Debug` text contains a secret.
 //! Local configuration can only narrow the rules of the signed bundle, with two exceptions that concern
 //! this broker alone: `broker_shared_destinations` and `broker_cross_tenant_sinks`.
 

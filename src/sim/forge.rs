@@ -1,5 +1,5 @@
 //! Simulates a malicious broker that forges routing information on the control stream to its neighbour. It sends link state that is
-//! unsigned, signed by the wrong end, old or far ahead, and keys of other brokers (attack 12 in `docs/SECURITY.md`).
+//! unsigned, signed by the wrong end, old or far ahead, and keys of other brokers (attack 12 in `docs/reference/security.md`).
 //! It has only its own key.
 
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;

@@ -1,5 +1,5 @@
 //! Simulates a malicious broker that sends its neighbour forged *lanes*, the flows of one tenant's messages (attacks 12 and 28 in
-//! `docs/SECURITY.md`). They must have no effect.
+//! `docs/reference/security.md`). They must have no effect.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::name::Class;

@@ -18,7 +18,7 @@ CALLS_MIN = single.MESSAGES // 4
 # A pattern matches all instances of a generic function. Patterns with more bytes come last, so that they do not separate the others.
 DENSE_BYTES_MAX = 4096
 HEAD = """\
-/* Puts the functions of a single message on few pages. docs/CONTRIBUTING.md says why, and how tests/bench/hot_code.py writes this file. */
+/* Puts the functions of a single message on few pages. docs/internals/contributing.md says why, and how tests/bench/hot_code.py writes this file. */
 SECTIONS {
   .text.hot : {"""
 TAIL = """\

@@ -1,4 +1,4 @@
-"""Deliberate differences. Each one names its row in the table "Differences from nats-server" of docs/JETSTREAM.md.
+"""Deliberate differences. Each one names its row in the table "Differences from nats-server" of docs/reference/jetstream.md.
 
 A difference in an answer is accepted by `explains`. A difference that would leave the servers in different states cannot be
 run past, so an `avoid_…` function leaves out the step. These functions look at the steps and at nats-server, never at Glocal.
@@ -11,7 +11,7 @@ import re
 
 from support.side import HOUR_NS
 
-DOCUMENT = pathlib.Path(__file__).parents[2] / "docs" / "JETSTREAM.md"
+DOCUMENT = pathlib.Path(__file__).parents[2] / "docs/reference/jetstream.md"
 # Number of uses of each row.
 USES = collections.Counter()
 SUCCESS = ("", "+ACK", "+OK", "+NXT")

@@ -16,7 +16,7 @@ from aioquic.quic.rangeset import RangeSet
 from flood import HANDSHAKES, PATIENCE_S, STRANGER, Flood, main, publish
 from support.directory import DIRECTORY, settings
 
-# Frames of the native protocol (docs/PROTOCOL.md).
+# Frames of the native protocol (docs/reference/protocol.md).
 HELLO = bytes.fromhex("0e000000 01000000 020102 05 03636c69 01 01")
 SUBSCRIBE_M = bytes.fromhex("09000000 03000000 01 016d 00 00")
 SUBSCRIBED = bytes.fromhex("05000000 04000000 01")

@@ -1,4 +1,4 @@
-"""Compares what a client has seen in two runs. The masks here are the list "What a store cannot hide" in docs/SECURITY.md."""
+"""Compares what a client has seen in two runs. The masks here are the list "What a store cannot hide" in docs/reference/security.md."""
 
 import base64
 import json

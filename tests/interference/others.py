@@ -136,7 +136,7 @@ class Others:
 
     def work_on_jobs(self, identified):
         """Finishes the open job of the last round, and repeats its dead one. Then it gives up one job, and keeps another open."""
-        # The answer covers all letters of this shared stream (docs/SECURITY.md). The streams show what has moved.
+        # The answer covers all letters of this shared stream (docs/reference/security.md). The streams show what has moved.
         self.watcher.request(Message("$JS.API.STREAM.REDRIVE.letters", "", {}), bool)
         self.ask("jobs", self.job, "+ACK", headers={"Glocal-Tell": "stale"})
         self.publish("jobs", "jobs.secret.?", identified)

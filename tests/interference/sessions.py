@@ -169,7 +169,7 @@ class Nats(Messaging):
 
 
 class Native(Messaging):
-    """The protocol of docs/PROTOCOL.md."""
+    """The protocol of docs/reference/protocol.md."""
 
     HELLO, SUBSCRIBE, DENIED, NO_RESPONDERS, PING, PONG, PUBLISH, DELIVER = 1, 3, 6, 8, 9, 10, 0x40, 0x41
     SUBSCRIPTIONS, SENDER, SHOWN = 9, 10, 66

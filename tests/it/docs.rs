@@ -1,6 +1,6 @@
 //! Runs the commands in the documents and compares their output.
 //!
-//! Blocks fenced as `console` in `README.md` and `docs/*.md` are run; blocks fenced as `sh` or `text` are not. In a block:
+//! Blocks fenced as `console` in `README.md` and the manual are run; blocks fenced as `sh` or `text` are not. In a block:
 //!
 //! - `$ command` is a Bash command, and `> more` continues it. `laptop$ command` runs on another machine, which is another home directory.
 //! - The lines up to the next command are its expected output, including standard error. `…` stands for any text within a line,
@@ -18,7 +18,7 @@
 //!
 //! | variable | effect |
 //! | --- | --- |
-//! | `DOCUMENT=TOUR` | runs only the documents with this text in their names |
+//! | `DOCUMENT=tour` | runs only the documents with this text in their names |
 //! | `GLOCAL_DEB=FILE` | runs the documents of this Debian package, with the package's binary |
 //!
 //! tier: complete
@@ -38,8 +38,10 @@ use crate::tidy::{root, text};
 
 /// Number of documents that run at the same time. They mostly wait.
 const THREADS: usize = 3;
-/// The first parts of the manual, which are for readers without the repository: start and guides.
-const PARTS_FOR_USERS: usize = 2;
+/// The folders of the manual, one for each kind of reader.
+const FOLDERS: [&str; 6] = ["start", "concepts", "develop", "operate", "reference", "internals"];
+/// The first parts of the manual, which are for readers without the repository: start, concepts, develop and operate.
+const PARTS_FOR_USERS: usize = 4;
 /// The only files of the repository that the README names. Its reader has a clone.
 const NAMED_IN_README: [&str; 3] = ["run/test.sh", "run/mesh-up.sh", "mesh-configs/two-region"];
 
@@ -93,7 +95,7 @@ fn documents_show_the_real_output() {
 #[test]
 fn tutorials_and_guides_name_no_script_of_the_repository() {
     let pages = pages_for_users(&text("docs/SUMMARY.md").unwrap());
-    for needed in ["docs/TOUR.md", "docs/OPERATIONS.md"] {
+    for needed in ["docs/start/tour.md", "docs/operate/fabric.md"] {
         assert!(pages.iter().any(|page| page == needed), "{needed} is not among {pages:?}");
     }
     let mut breaches = Vec::new();
@@ -114,7 +116,8 @@ fn a_script_would_be_found() {
     assert_eq!(found("$ ./run/mesh-up.sh --dir mesh; `tests/lint/run.sh`."), ["run/mesh-up.sh", "tests/lint/run.sh"]);
     assert_eq!(found("[a plan](../mesh-configs/cell/fabric.toml)"), ["mesh-configs/cell/fabric.toml"]);
     assert!(found("glocal run -c mesh/run/a.toml; sh mesh/stop.sh; ls /run/systemd").is_empty());
-    let summary = "# Summary\n[a](A)\n# Start\n- [b](B)\n# Guides\n  - [c](x/C)\n# Reference\n- [d](D)\n";
+    let summary =
+        "# Summary\n[a](A)\n# Start\n- [b](B)\n# Concepts\n# Develop\n# Operate\n  - [c](x/C)\n# Reference\n- [d](D)\n";
     assert_eq!(pages_for_users(summary), ["docs/A", "docs/B", "docs/x/C"]);
 }
 
@@ -152,8 +155,11 @@ fn succeed(command: &mut Command) {
 
 /// Returns the paths of the README and the manual's pages below `top`.
 fn documents(top: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(top.join("docs")).unwrap();
-    let pages = entries.map(|entry| format!("docs/{}", entry.unwrap().file_name().to_str().unwrap()));
+    let pages_in = |folder: &'static str| {
+        let entries = std::fs::read_dir(top.join("docs").join(folder)).unwrap();
+        entries.map(move |entry| format!("docs/{folder}/{}", entry.unwrap().file_name().to_str().unwrap()))
+    };
+    let pages = FOLDERS.into_iter().flat_map(pages_in);
     pages.filter(|name| name.ends_with(".md")).chain(["README.md".to_owned()]).collect()
 }
 

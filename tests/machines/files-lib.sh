@@ -15,11 +15,11 @@ part_bare() {
     boot_empty spare
     must 'the files are copied' send spare "$PACKAGES_DIR"/{glocal-*-linux-x86_64,glocal-clock,*.service,*.timer}
     must 'the binary is installed' at spare 'sudo install glocal-*-linux-x86_64 /usr/local/bin/glocal'
-    follow spare INSTALL.md useradd
+    follow spare start/install.md useradd
     start_hub spare localhost
     enrol spare hq devices
     make_proxy_files spare
-    follow spare PASSWORDS.md glocal-proxy@plant
+    follow spare operate/passwords.md glocal-proxy@plant
     check 'a device publishes through the proxy' soon publish_by_proxy spare hq bare
     check_proxy_status spare
     check 'the time is saved' soon at spare 'systemctl is-active glocal-clock-save.timer; test -e /var/lib/glocal-clock/saved'
@@ -27,7 +27,7 @@ part_bare() {
 
 part_image() {
     local inside='sudo podman exec hub glocal' run
-    run=$(manual INSTALL.md 'docker run' | sed '/^docker exec/d; s/^docker/sudo podman/; s/hq.example/10.0.2.15/')
+    run=$(manual start/install.md 'docker run' | sed '/^docker exec/d; s/^docker/sudo podman/; s/hq.example/10.0.2.15/')
     boot_empty spare
     must 'the files are copied' send spare "$PACKAGES_DIR"/glocal-*-{image-amd64.tar,linux-x86_64}
     must 'podman loads the image' at spare 'sudo podman load -i glocal-*-image-amd64.tar; install glocal-*-linux-x86_64 glocal'

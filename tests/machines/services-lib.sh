@@ -30,7 +30,7 @@ part_factory() {
 
 part_sql() {
     start_database hq
-    follow hq SQL.md glocal-forward@sql
+    follow hq start/sql.md glocal-forward@sql
     check 'the reading is in the table' soon table_has hq 71
     check 'the unit has never failed' prints hq 'systemctl show --value --property NRestarts glocal-forward@sql' 0
 }
@@ -40,7 +40,7 @@ part_proxy() {
     enrol hq hq devices
     for guest in plant hq; do
         make_proxy_files "$guest"
-        follow "$guest" PASSWORDS.md glocal-proxy@plant
+        follow "$guest" operate/passwords.md glocal-proxy@plant
         check "$guest: a device publishes with its password" soon publish_by_proxy "$guest" "$guest" "password-$guest"
         check_proxy_status "$guest"
     done

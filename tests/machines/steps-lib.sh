@@ -59,12 +59,12 @@ enrol() {
 
 start_database() {
     must 'PostgreSQL starts' at "$1" 'sudo systemctl enable --now postgresql; sudo systemctl start postgresql@15-main'
-    follow "$1" SQL.md 'CREATE ROLE glocal LOGIN'
+    follow "$1" start/sql.md 'CREATE ROLE glocal LOGIN'
 }
 
 make_proxy_files() {
     must 'logins' at "$1" 'glocal proxy add-login --list presses.csv --logins logins >passwords.csv'
-    follow "$1" PASSWORDS.md 'openssl req'
+    follow "$1" operate/passwords.md 'openssl req'
 }
 
 # publish READING…: a device with a certificate sends them to the site, which acknowledges them.

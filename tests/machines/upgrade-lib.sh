@@ -30,8 +30,8 @@ set_up_earlier() {
     enrol spare hq devices
     make_proxy_files spare
     must 'the old directories' at spare 'sudo install -d -o glocal -g glocal -m 700 /var/lib/glocal-{forward,proxy}'
-    must 'the old forward' at spare "$(manual SQL.md glocal-forward@sql | for_earlier)"
-    must 'the old proxy' at spare "$(manual PASSWORDS.md glocal-proxy@plant | for_earlier)"
+    must 'the old forward' at spare "$(manual start/sql.md glocal-forward@sql | for_earlier)"
+    must 'the old proxy' at spare "$(manual operate/passwords.md glocal-proxy@plant | for_earlier)"
 }
 
 part_upgrade() {
@@ -49,11 +49,11 @@ part_upgrade() {
     done
     check_proxy_status spare
 
-    follow spare INSTALL.md glocal-separate-users
+    follow spare start/install.md glocal-separate-users
     check_path spare separated
     check_users spare
     check_proxy_status spare
-    check 'the migration can be repeated' at spare "$(manual INSTALL.md glocal-separate-users)"
+    check 'the migration can be repeated' at spare "$(manual start/install.md glocal-separate-users)"
     install_package spare "$PACKAGE"
     check 'the next upgrade keeps the new users' prints spare \
         'systemctl show --value --property User glocal-forward@sql glocal-proxy@plant | grep .' 'glocal-forward glocal-proxy'

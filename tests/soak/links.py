@@ -73,7 +73,7 @@ class Nats:
 
 
 class Http:
-    """A few connections that are kept alive. It repeats requests as docs/HTTP.md says, and does nothing else about a takeover."""
+    """A few connections that are kept alive. It repeats requests as docs/develop/http.md says, and does nothing else about a takeover."""
 
     CONNECTIONS = 8
 

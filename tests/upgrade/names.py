@@ -171,12 +171,18 @@ def commands_and_flags(mesh, binary, command=()):
             yield from (f"flag {title} {flag}" for flag in found.groups() if flag)
 
 
+def reference_page(source, name, former_name):
+    """Returns the path of a reference page. Up to 0.9.0, all pages were in one folder."""
+    page = source / f"docs/reference/{name}.md"
+    return page if page.exists() else source / f"docs/{former_name}.md"
+
+
 def documented_keys(source):
     """Yields the keys of the reference pages, which the tests of each release compare with its parsers."""
-    configuration = (source / "docs/CONFIG.md").read_text()
+    configuration = reference_page(source, "configuration", "CONFIG").read_text()
     yield from (f"key configuration {key}" for key in re.findall(r"^#{3,4} ([a-z_.]+)$", configuration, re.MULTILINE))
     yield from (f"variable {name}" for name in re.findall(r"^- `(GLOCAL_\w+)`", configuration, re.MULTILINE))
-    plan = source / "docs/PLAN.md"
+    plan = reference_page(source, "plan", "PLAN")
     table = ""
     for line in plan.read_text().splitlines() if plan.exists() else []:
         if found := re.match(r"## `\[\[([\w.]+)\]\]`", line):

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks both promises of docs/FORMATS.md against the binaries of the released commits. 'run/long.sh upgrade' calls it.
+# Checks both promises of docs/internals/formats.md against the binaries of the released commits. 'run/long.sh upgrade' calls it.
 # Builds and tools stay in target/upgrade, so only the first run is slow. With --prepare, the script only makes them.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

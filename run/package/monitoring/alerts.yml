@@ -1,4 +1,4 @@
-# Prometheus alert rules for Glocal brokers. docs/MONITORING.md says how to load them.
+# Prometheus alert rules for Glocal brokers. docs/operate/monitoring.md says how to load them.
 #
 # 'critical' should wake somebody: messages are lost, or clients cannot work. 'warning' can wait for the morning.
 #

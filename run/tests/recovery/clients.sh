@@ -65,8 +65,8 @@ must 'the client seals a file for itself' seal_note
 # by_the_manual HEADING: runs the commands below a heading of the manual, in a device's folder.
 by_the_manual() {
     local commands
-    commands=$(sed -n '/^## Join with curl/,/^pem()/p' "$REPO/docs/ENROLMENT.md" | tail -n 3)
-    commands+=$'\n'$(sed -n "/^#* $1/,/^\`\`\`\$/p" "$REPO/docs/ENROLMENT.md" | sed '1,/^```sh/d; $d')
+    commands=$(sed -n '/^## Join with curl/,/^pem()/p' "$REPO/docs/reference/enrolment.md" | tail -n 3)
+    commands+=$'\n'$(sed -n "/^#* $1/,/^\`\`\`\$/p" "$REPO/docs/reference/enrolment.md" | sed '1,/^```sh/d; $d')
     mkdir -p "$MESH_DIR/device" && cd "$MESH_DIR/device" && TOKEN=$TOKEN no_proxy='*' bash -ec "$commands" && mv renewed.pem agent.pem
 }
 TOKEN=$(agent_token acme/hq/device)

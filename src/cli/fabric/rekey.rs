@@ -38,7 +38,7 @@ Examples:
 Until --finish, old and new certificates work. Brokers follow within seconds, and clients with
 'glocal renew' or within an hour.
 Only --root makes clients distrust a stolen CA. An interrupted command continues when you repeat it.
-After a break-in at the controller, follow the steps in docs/KEYS.md.";
+After a break-in at the controller, follow the steps in docs/operate/keys.md.";
 
 /// Arguments of `glocal fabric rekey`.
 #[derive(Debug, clap::Args)]

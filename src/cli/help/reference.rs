@@ -1,4 +1,4 @@
-//! Makes two pages from the help of all commands: the index `docs/COMMANDS.md`, and the reference that replaces it in the book.
+//! Makes two pages from the help of all commands: the index `docs/reference/commands.md`, and the reference that replaces it in the book.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -14,21 +14,21 @@ const INTRODUCTION: &str = "\
 
 `glocal COMMAND --help` prints the options of a command, with examples. So does `man glocal-COMMAND` with the Debian package.
 
-The exit code is 0 for [success](EXIT-CODES.md), 1 if something was refused or has failed, and 2 for wrong usage. An error is one line `error: …` on standard error,
+The exit code is 0 for [success](exit-codes.md), 1 if something was refused or has failed, and 2 for wrong usage. An error is one line `error: …` on standard error,
 often with a line `hint: …` below it. Each command takes `--help`, `--version`, and `--verbose` for more log lines.
 ";
 const COMMON: [&str; 3] = ["help", "version", "verbose"];
 
 #[test]
 fn the_index_equals_the_help() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/COMMANDS.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&file, index()).unwrap();
     }
     let document = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(
         document == index(),
-        "docs/COMMANDS.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-cli reference"
+        "docs/reference/commands.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-cli reference"
     );
 }
 

@@ -62,7 +62,7 @@ fn figure(row: &Row, sort: Sort) -> u64 {
     sort.key(&row.figures).0
 }
 
-/// Returns the smallest figure that can trouble others. `docs/ON-CALL.md` lists them.
+/// Returns the smallest figure that can trouble others. `docs/operate/on-call.md` lists them.
 pub(super) const fn notable(sort: Sort) -> u64 {
     match sort {
         Sort::Messages | Sort::Received => 20,

@@ -17,7 +17,7 @@ use super::steps::{Held, Steps};
 use crate::stream::at_sites;
 use crate::stream::settings::{collide, covers, own_subjects};
 
-const RECIPE: &str = "see 'Give each client its own part' in TENANT-FILE.md";
+const RECIPE: &str = "see 'Give each client its own part' in docs/reference/tenant-file.md";
 
 /// What a rule by purpose may name.
 pub(super) struct Known<'k> {

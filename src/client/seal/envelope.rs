@@ -1,4 +1,4 @@
-//! Encodes and decodes the *envelope*, the signed and encrypted payload of an end-to-end encrypted message. `docs/PROTOCOL.md` has the
+//! Encodes and decodes the *envelope*, the signed and encrypted payload of an end-to-end encrypted message. `docs/reference/protocol.md` has the
 //! layout.
 //!
 //! The signature is inside the encryption, and covers the head with the recipients. So a recipient cannot pass a message on as if

@@ -268,7 +268,7 @@ fn a_message_has_from_1_to_64_recipients() {
 
 #[test]
 fn the_envelope_in_the_document_opens() {
-    let (_, section) = include_str!("../../../docs/PROTOCOL.md").split_once("### A test vector").unwrap();
+    let (_, section) = include_str!("../../../docs/reference/protocol.md").split_once("### A test vector").unwrap();
     let base64 = section.split("```").nth(1).unwrap().strip_prefix("text").unwrap();
     let pem = format!("-----BEGIN CERTIFICATE-----{base64}-----END CERTIFICATE-----\n");
     let vector = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();

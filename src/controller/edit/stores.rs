@@ -44,7 +44,7 @@ impl Draft {
         if let Some(other) = planned.site(name).filter(|other| !other.terms.home.contains(broker)) {
             return Err(EditError(format!(
                 "the site '{name}' of '{tenant}' is on {}; choose another name with --as, or move the site as \
-                 docs/OPERATIONS.md says",
+                 docs/operate/fabric.md says",
                 other.terms.home
             )));
         }

@@ -1,4 +1,4 @@
-//! The usage at one broker in one part of a day, and its text. `docs/FORMATS.md` has the layout.
+//! The usage at one broker in one part of a day, and its text. `docs/internals/formats.md` has the layout.
 //!
 //! A later line replaces an earlier one of the same tenant. So a broker appends only the tenants that have changed.
 

@@ -77,7 +77,7 @@ fn time_of(time_ns: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_micros(time_ns / 1000)
 }
 
-/// Returns a hash of the identity, so that the key is short whatever the subject is. `docs/FORMATS.md` fixes it.
+/// Returns a hash of the identity, so that the key is short whatever the subject is. `docs/internals/formats.md` fixes it.
 fn id_of(origin: &Origin) -> Vec<u8> {
     sha256(origin.id().as_bytes()).into_iter().take(ID_BYTES).collect()
 }

@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_table() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/SQL.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/sql.md")).unwrap();
         assert!(page.contains(include_str!("table.sql").trim_end()));
     }
 }

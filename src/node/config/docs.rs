@@ -1,4 +1,4 @@
-//! Generates `docs/CONFIG.md` from the table of keys. A test compares the file with the result.
+//! Generates `docs/reference/configuration.md` from the table of keys. A test compares the file with the result.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use glocal_settings::join;
 use super::keys::{KEYS, OTHER_VARIABLES};
 use super::schema::{Key, Kind, Presence};
 
-/// Returns the text of `docs/CONFIG.md`.
+/// Returns the text of `docs/reference/configuration.md`.
 #[must_use]
 pub fn markdown() -> String {
     let mut text = INTRODUCTION.to_owned();

@@ -1,6 +1,6 @@
 //! Table of all configuration keys, with their kinds, defaults and documentation.
 //!
-//! Checks, suggestions and `docs/CONFIG.md` all use this table, so they always agree.
+//! Checks, suggestions and `docs/reference/configuration.md` all use this table, so they always agree.
 
 use glocal_core::limits::{
     EDGE_LANE_BYTES_MAX, EDGE_LANE_BYTES_MIN, MEMORY_BYTES_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX,
@@ -52,7 +52,7 @@ const TRUE: Presence = Presence::Default("true");
 
 const _: () = assert!(has_all_listeners(KEYS), "a listener lacks its `Key::port` in `KEYS`");
 
-/// All top-level keys, in the order of `docs/CONFIG.md`, which puts Cresco's last.
+/// All top-level keys, in the order of `docs/reference/configuration.md`, which puts Cresco's last.
 pub const KEYS: &[Key] = &[
     Key::new("regionname", Kind::Label, Presence::Required, "Region of the broker: the `OU=` of its certificate.")
         .cresco(),
@@ -87,7 +87,7 @@ pub const KEYS: &[Key] = &[
         Kind::Choice(&["plain", "opaque"]),
         Presence::Default("plain"),
         "`plain`: the tenant id is the `O=` of the certificate. `opaque`: the tenant id is a keyed hash of the `O=`. \
-         This is refused, because brokers see the `O=`: [give the tenant an opaque id](JOIN.md#hide-the-name-of-a-tenant) instead.",
+         This is refused, because brokers see the `O=`: [give the tenant an opaque id](../start/join.md#hide-the-name-of-a-tenant) instead.",
     ),
     Key::new(
         "tenant_namespacing",
@@ -217,7 +217,7 @@ pub const KEYS: &[Key] = &[
         "Origins of web pages that may open the WebSocket with the browser's certificate. A request without an \
          `Origin` header does not come from a web page and is accepted.",
     ),
-    Key::port(Listener::Http, "TCP port of [HTTP/JSON](HTTP.md) over mutual TLS.")
+    Key::port(Listener::Http, "TCP port of [HTTP/JSON](../develop/http.md) over mutual TLS.")
         .absent("no listener for HTTP clients"),
     Key::new(
         "http_allowed_origins",
@@ -225,7 +225,7 @@ pub const KEYS: &[Key] = &[
         Presence::Default(""),
         "Origins of web pages that may use `http_port` with the browser's certificate.",
     ),
-    Key::port(Listener::Mqtt, "TCP port of [MQTT](MQTT.md) over mutual TLS. MQTT clients use 8883 by default.")
+    Key::port(Listener::Mqtt, "TCP port of [MQTT](../develop/mqtt.md) over mutual TLS. MQTT clients use 8883 by default.")
         .absent("no listener for MQTT clients"),
     Key::new(
         "mqtt_tls12",
@@ -239,7 +239,7 @@ pub const KEYS: &[Key] = &[
         Kind::Bool,
         FALSE,
         "If true together with `mqtt_tls12`, TLS 1.2 needs no extended master secret (RFC 7627), which BearSSL lacks. \
-         [MQTT.md](MQTT.md#tls) has the risk. A change applies to new connections.",
+         [MQTT clients](../develop/mqtt.md#tls) has the risk. A change applies to new connections.",
     ),
     Key::new(
         "mqtt_record_bytes",
@@ -251,7 +251,7 @@ pub const KEYS: &[Key] = &[
     ),
     Key::port(
         Listener::Single,
-        "TCP port, usually 443, that serves [tunnels](FIREWALLS.md) of other brokers, native sessions and, on the \
+        "TCP port, usually 443, that serves [tunnels](../operate/firewalls.md) of other brokers, native sessions and, on the \
          controller, enrolment.",
     )
     .absent("only a controller takes tunnels, on `enroll_port`"),
@@ -387,7 +387,7 @@ pub const KEYS: &[Key] = &[
     ),
     Key::port(
         Listener::Enroll,
-        "TCP port on which the [controller](JOIN.md) enrols brokers and clients, and renews their certificates.",
+        "TCP port on which the [controller](../start/join.md) enrols brokers and clients, and renews their certificates.",
     )
     .absent("this broker is not the controller"),
     Key::new(
@@ -498,7 +498,7 @@ pub const KEYS: &[Key] = &[
         "Edges of this broker to other brokers, one `[[edges]]` table for each. They can only be given in a TOML file. \
          Without them, the broker uses all its edges of the bundle, with all tenants that the bundle allows: it \
          accepts their bridges, and dials `global_controller_host` if it is set. `edges = []` means no edges. \
-         A list disables the edges that it omits, so set rates [in the plan](EDGES.md).",
+         A list disables the edges that it omits, so set rates [in the plan](../operate/edges.md).",
     ),
 ];
 
@@ -515,7 +515,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "addresses",
         Kind::Addresses,
         Presence::Default(""),
-        "Addresses of the peer: `host:port` for its `bridge_port`, and `tcp://host:port` for a [tunnel](FIREWALLS.md) \
+        "Addresses of the peer: `host:port` for its `bridge_port`, and `tcp://host:port` for a [tunnel](../operate/firewalls.md) \
          to its `single_port`. The broker tries those of one kind in turn, each with a head start of 250 ms. Leave the \
          list empty if only the peer dials.",
     ),

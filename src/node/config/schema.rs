@@ -166,7 +166,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Describes the expected value, for error messages and `docs/CONFIG.md`.
+    /// Describes the expected value, for error messages and `docs/reference/configuration.md`.
     pub fn expected(&self) -> String {
         match self {
             Self::Bool => "true or false".to_owned(),

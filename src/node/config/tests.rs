@@ -59,12 +59,15 @@ fn defaults_are_secure() {
 
 #[test]
 fn the_document_equals_the_table() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/CONFIG.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&file, markdown()).unwrap();
     }
     let document = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(document == markdown(), "docs/CONFIG.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-node config");
+    assert!(
+        document == markdown(),
+        "docs/reference/configuration.md is not up to date: UPDATE_DOCS=1 cargo test -p glocal-node config"
+    );
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn explanation(lack: &PeerIncompatible) -> String {
         }
         PeerIncompatible::SupportedVersionsExtensionRequired | PeerIncompatible::Tls12NotOfferedOrEnabled => {
             "the client has no TLS 1.3, or offers only TLS 1.2 or older; enable TLS 1.3 in the client. The keystore \
-             options of the NATS client for Java select TLS 1.2, so give it an SSLContext (docs/JAVA.md). Only on \
+             options of the NATS client for Java select TLS 1.2, so give it an SSLContext (docs/develop/java.md). Only on \
              mqtt_port, mqtt_tls12 allows TLS 1.2"
                 .to_owned()
         }

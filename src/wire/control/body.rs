@@ -97,7 +97,7 @@ pub struct Denied {
     pub id: u64,
     /// Subject or filter from the client, possibly cut.
     pub subject: String,
-    /// Reason code from `docs/DENY-REASONS.md`.
+    /// Reason code from `docs/reference/deny-reasons.md`.
     pub code: String,
     /// Text of the reason.
     pub text: String,

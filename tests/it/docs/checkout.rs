@@ -3,7 +3,7 @@
 use super::{built_binary, page, shell};
 use crate::tidy::{root, text};
 
-pub(super) const TIERS: &str = "docs/TIERS.md";
+pub(super) const TIERS: &str = "docs/start/tiers.md";
 
 #[test]
 fn the_guide_to_tiers_shows_the_real_output() {

@@ -7,7 +7,7 @@ use super::page::{self, Step};
 use super::{built_binary, shell, succeed};
 use crate::tidy::{root, text};
 
-pub(super) const PAGE: &str = "docs/SQL.md";
+pub(super) const PAGE: &str = "docs/start/sql.md";
 /// Largest number of commands from `init` to the first query.
 const COMMANDS_MAX: usize = 10;
 

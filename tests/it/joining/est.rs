@@ -94,7 +94,7 @@ fn a_request_is_accepted_or_refused_with_its_true_reason() {
 #[test]
 fn the_manual_has_the_rule_and_a_template_for_subjects_of_active_directory() {
     needs!("faketime", "openssl");
-    let manual = crate::tidy::text("docs/SECURITY.md").unwrap();
+    let manual = crate::tidy::text("docs/reference/security.md").unwrap();
     let device = Machine::new();
     let name_of = |subject: &str| {
         let subject = subject.replace(", ", "/");

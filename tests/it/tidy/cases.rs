@@ -60,7 +60,7 @@ fn every_attack_has_a_row_of_tests() {
     let numbers = |document: &str, heading: &str| -> Vec<String> {
         rows(&text(document).unwrap(), heading).into_iter().map(|(number, _)| number).collect()
     };
-    assert_eq!(numbers("docs/SECURITY.md", "\n## The attacks\n"), numbers(DOCUMENT, "\n## Attacks\n"));
+    assert_eq!(numbers("docs/reference/security.md", "\n## The attacks\n"), numbers(DOCUMENT, "\n## Attacks\n"));
 }
 
 /// Each case that any file names must have a row.

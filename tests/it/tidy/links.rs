@@ -106,11 +106,16 @@ fn citation(line: &str) -> Option<String> {
     words.windows(2).find(is_citation).map(|pair| pair.join(" "))
 }
 
+/// Returns true for a saved file of a release. It names the pages of its time, and must not change.
+fn is_of_a_release(file: &str) -> bool {
+    file.strip_prefix("tests/samples/").is_some_and(|path| path.contains('/'))
+}
+
 /// Returns one line for each link or reference that leads nowhere. `files` are paths with their texts.
 fn dead_ends(files: &[(String, String)]) -> Vec<String> {
     let targets = Targets::new(files);
     let mut breaches = Vec::new();
-    for (file, text) in files.iter().filter(|(file, _)| file != OWN_FILE) {
+    for (file, text) in files.iter().filter(|(file, _)| file != OWN_FILE && !is_of_a_release(file)) {
         let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
         let mut dead = BTreeSet::new();
         if file.ends_with(".md") {

@@ -1,11 +1,11 @@
-//! `docs/EXIT-CODES.md` classifies each command of the help, and `tests/README.md` names a test for each promise.
+//! `docs/reference/exit-codes.md` classifies each command of the help, and `tests/README.md` names a test for each promise.
 
 use std::collections::BTreeSet;
 
 use super::cases::rows;
 use super::{report, text};
 
-const PAGE: &str = "docs/EXIT-CODES.md";
+const PAGE: &str = "docs/reference/exit-codes.md";
 const TABLES: [&str; 2] = ["\n## Commands that change something\n", "\n## Commands that print a list or a total\n"];
 
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
@@ -15,7 +15,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 /// Returns the commands of the index, which a test of the command line keeps equal to the help.
 fn commands() -> Vec<String> {
     let mut commands = Vec::new();
-    for line in text("docs/COMMANDS.md").unwrap().lines().filter_map(|line| line.strip_prefix("- `glocal ")) {
+    for line in text("docs/reference/commands.md").unwrap().lines().filter_map(|line| line.strip_prefix("- `glocal ")) {
         let (name, about) = line.split_once('`').unwrap();
         match about.split_once("Subcommands:") {
             Some((_, below)) => commands.extend(quoted(below).map(|below| format!("{name} {below}"))),

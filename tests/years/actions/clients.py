@@ -1,4 +1,4 @@
-"""The routine work with devices and people: docs/DEVICE-CERTIFICATES.md and docs/ROUTINE.md."""
+"""The routine work with devices and people: docs/operate/device-certificates.md and docs/operate/routine.md."""
 
 import itertools
 

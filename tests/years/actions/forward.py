@@ -1,4 +1,4 @@
-"""The forward into PostgreSQL, with faults of the database, bad rows and a real loss: docs/SQL.md."""
+"""The forward into PostgreSQL, with faults of the database, bad rows and a real loss: docs/start/sql.md."""
 
 import pathlib
 import shlex

@@ -1,4 +1,4 @@
-"""Restarts, backups, restores and new machines: docs/RECOVERY.md."""
+"""Restarts, backups, restores and new machines: docs/operate/recovery.md."""
 
 import math
 

@@ -1,4 +1,4 @@
-"""A write rule is removed while a device uses it: docs/QUARANTINE.md."""
+"""A write rule is removed while a device uses it: docs/operate/quarantine.md."""
 
 import asyncio
 import pathlib

@@ -1,4 +1,4 @@
-"""Sites open, close, and lose or get their stores: docs/FACTORY.md, docs/ROUTINE.md and docs/OPERATIONS.md."""
+"""Sites open, close, and lose or get their stores: docs/start/factory.md, docs/operate/routine.md and docs/operate/fabric.md."""
 
 import pathlib
 
