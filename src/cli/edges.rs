@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use glocal_core::access::bundle::EdgeTraffic;
 use glocal_core::text::BitRate;
-use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::edges::{
     Bridge, Connection, Disabled, Edge, Edges, Lane, Loss, Share, Unreachable, Window,
 };
+use glocal_node::ops::protocol::remote::Query;
 
 use super::output::Out;
 use super::output::further_table;
@@ -17,6 +17,7 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   glocal edges --state-dir state
   glocal edges --state-dir state --tenant acme
+  glocal edges --broker north/b1    at the controller: the edges of a site
   glocal edges --state-dir state --json \\
     | jq '.edges[] | select(.state != \"up\") | {name, state, detail}'
 
@@ -32,7 +33,7 @@ const NAMED: usize = 4;
 
 /// Runs the command.
 pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
-    status::run(args, Request::Edges, show)
+    status::run(args, Query::Edges, show)
 }
 
 /// Shows the edges of a broker, and what waits or was lost there.

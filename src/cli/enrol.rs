@@ -13,10 +13,13 @@ use anyhow::Context as _;
 use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::name::{Label, NodeId, TenantId};
-use glocal_devices::{DeviceError, Folder, assign_requests, enrol_all, prepare, renew_all, unlisted, usable};
+use glocal_devices::{
+    DeviceError, Folder, assign_requests, enrol_all, prepare, renew_all, save_proxy, unlisted, usable,
+};
 use glocal_enroll::Token;
 use glocal_enroll::api::{ClientInfo, NewToken};
 use glocal_enroll::device::KeyKind;
+use glocal_enroll::folder::CERTIFICATE;
 use glocal_fabric::plan::{label_name, tenant_name};
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
@@ -24,6 +27,7 @@ use glocal_fabric::words::some;
 use self::report::Report;
 use super::control::{WaitArgs, tenant_id};
 use super::forms::FormArgs;
+use super::http_proxy::is_none;
 use super::output::complain;
 use super::runtime::block_on;
 use super::token::{self, Actor, ActorArgs};
@@ -41,6 +45,8 @@ Examples:
   glocal enrol acme/plant meters.csv --out devices --replace meter-7   a stolen or replaced device
   glocal enrol acme/plant plcs.csv --out devices --csr requests     devices that make their own keys
   glocal enrol acme/plant plcs.csv --out devices --key-type rsa --form pkcs12
+  glocal enrol acme/plant gateways.csv --out devices --device-proxy http://plant.example:32021
+                                                                    they renew through their site
 
 Each device gets the folder OUT/NAME with root.pem, agent.pem and agent.key. Run the command again
 to enrol new names, and to renew the certificates that have passed two thirds of their life. A
@@ -83,6 +89,9 @@ pub(crate) struct Args {
     key_type: Option<KeyType>,
     #[command(flatten)]
     forms: FormArgs,
+    /// Proxy through which 'glocal renew' on a device reaches the controller, such as its site's --enroll-proxy-port; or 'none'.
+    #[arg(long, value_name = "URL", value_parser = device_proxy)]
+    device_proxy: Option<DeviceProxy>,
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
@@ -97,6 +106,20 @@ pub(crate) struct Args {
     json: bool,
     #[command(flatten)]
     actor: ActorArgs,
+}
+
+/// Value of `--device-proxy`. `None` removes the proxy from the folders.
+#[derive(Clone, Debug)]
+struct DeviceProxy(Option<Proxy>);
+
+fn device_proxy(url: &str) -> Result<DeviceProxy, String> {
+    if is_none(url) {
+        return Ok(DeviceProxy(None));
+    }
+    if url.contains('@') {
+        return Err("a device's folder keeps no user or password of a proxy".to_owned());
+    }
+    Proxy::parse(url).map(|proxy| DeviceProxy(Some(proxy))).map_err(|error| error.to_string())
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -157,7 +180,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         }
         Ok(())
     };
-    let result = work();
+    let result = work().and(save_device_proxy(args, &folders));
     if !roots().eq(roots_before) {
         complain("warning", "the fabric's root has changed: copy root.pem to each device, too");
     }
@@ -165,6 +188,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         warn_of_rules(&folders, &clients);
     }
     report.finish(result)
+}
+
+/// Saves `--device-proxy` in each folder that exists, also after a failure for other devices.
+fn save_device_proxy(args: &Args, folders: &[&Folder]) -> anyhow::Result<()> {
+    let Some(DeviceProxy(proxy)) = &args.device_proxy else { return Ok(()) };
+    let mut made = folders.iter().map(|folder| folder.path()).filter(|path| path.join(CERTIFICATE).exists());
+    Ok(made.try_for_each(|path| save_proxy(path, proxy.as_ref()))?)
 }
 
 /// Reads and checks the list, the folders and the requests.

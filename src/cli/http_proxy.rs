@@ -151,7 +151,8 @@ fn variable(environment: Environment<'_>, names: [&'static str; 2]) -> Option<(&
     names.into_iter().find_map(|name| Some((name, environment(name).filter(|value| !value.trim().is_empty())?)))
 }
 
-fn is_none(url: &str) -> bool {
+/// Returns true for the value of a flag that asks for no proxy.
+pub(crate) fn is_none(url: &str) -> bool {
     url.is_empty() || url.eq_ignore_ascii_case(NONE)
 }
 

@@ -128,7 +128,17 @@ impl PortArgs {
     /// Returns a broker with these ports.
     pub(crate) fn broker(self, id: NodeId, hosts: Vec<String>) -> NewBroker {
         let Self { port, nats_port, nats_ws_port, http_port, mqtt_port, single_port } = self;
-        NewBroker { id, hosts, port, nats_port, nats_ws_port, http_port, mqtt_port, single_port }
+        NewBroker {
+            id,
+            hosts,
+            port,
+            nats_port,
+            nats_ws_port,
+            http_port,
+            mqtt_port,
+            single_port,
+            enroll_proxy_port: None,
+        }
     }
 
     /// Returns the flags that name another port than the broker has.
@@ -156,6 +166,7 @@ const fn flag_of(listener: Listener) -> &'static str {
         Listener::Mqtt => "--mqtt-port",
         Listener::Enroll => "--enroll-port",
         Listener::Single => "--single-port",
+        Listener::EnrollProxy => "--enroll-proxy-port",
     }
 }
 
@@ -179,7 +190,8 @@ pub(crate) fn host(text: &str) -> Result<String, String> {
     Ok(host.to_owned())
 }
 
-fn address(text: &str) -> Result<HostPort, String> {
+/// Parses the address of a controller in a flag.
+pub(crate) fn address(text: &str) -> Result<HostPort, String> {
     let address = HostPort::parse(text).map_err(|_| "<host>:<port> is needed, such as hq.example:443")?;
     HostPort::new(&host(address.host())?, address.port()).map_err(|error| error.to_string())
 }

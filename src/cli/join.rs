@@ -29,6 +29,7 @@ Examples:
   glocal join - < token.txt                        keeps the token out of the list of processes
   glocal join TOKEN --name press --json | jq .cert
   glocal join TOKEN --form pkcs12                  also writes key stores for Java
+  glocal join TOKEN --remote-status                a site whose status and log the hub may read
   glocal join TOKEN --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
 
 A client's token gives a context, and PEM files for NATS libraries. A broker's token starts a
@@ -57,6 +58,9 @@ pub(crate) struct Args {
     forms: FormArgs,
     #[command(flatten)]
     installation: DirArgs,
+    /// Lets the hub's operator read this broker's status and log, which name the clients of all its tenants.
+    #[arg(long)]
+    remote_status: bool,
     /// Only writes the files of a broker.
     #[arg(long)]
     no_start: bool,
@@ -101,6 +105,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Ok(keys) = keys::Keys::open()
         && let Some(stored) = keys.find(&id, args.name.as_deref())?
     {
+        refuse_for_client(&args)?;
         return agent::show_again(&stored, &args, &forms);
     }
 
@@ -111,7 +116,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         refuse_for_broker(&forms)?;
         return broker::join(&applicant, &id, &args, proxy.as_ref());
     }
+    refuse_for_client(&args)?;
     agent::join(&applicant, &id, &args, &forms, proxy.as_ref())
+}
+
+fn refuse_for_client(args: &Args) -> anyhow::Result<()> {
+    if !args.remote_status {
+        return Ok(());
+    }
+    Err(usage("--remote-status is for brokers, and this is a client's token", "run the same command without it"))
 }
 
 fn refuse_for_broker(forms: &Forms) -> anyhow::Result<()> {

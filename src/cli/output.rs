@@ -14,6 +14,9 @@ pub(crate) use glocal_fabric::words::counted;
 use glocal_node::ops::telemetry::journal;
 use tracing::Level;
 
+/// Widest column to which cells are padded. One huge cell from another machine must not multiply the size of all rows.
+const COLUMN_CHARS_MAX: usize = 400;
+
 /// Error: the reader of standard output has closed the pipe.
 #[derive(Debug)]
 pub(crate) struct PipeClosed;
@@ -165,7 +168,7 @@ fn aligned(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = header.iter().map(|h| h.chars().count()).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(cell.chars().count().min(COLUMN_CHARS_MAX));
         }
     }
     let mut text = String::new();
@@ -214,6 +217,9 @@ mod tests {
         let rows = vec![vec!["a".to_owned(), "x".to_owned()], vec!["long".to_owned(), "y".to_owned()]];
         assert_eq!(aligned(&["NAME", "V"], &rows), "NAME  V\na     x\nlong  y\n");
         assert_eq!(aligned(&["", ""], &rows), "a     x\nlong  y\n");
+        let huge = "x".repeat(100_000);
+        let text = aligned(&["", ""], &[vec![huge.clone(), "y".to_owned()], rows[0].clone()]);
+        assert!(text.starts_with(&huge) && text.len() < huge.len() + 2 * COLUMN_CHARS_MAX);
         assert_eq!(tabbed(&rows), "a\tx\nlong\ty\n");
     }
 }

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use glocal_client::ConnectOptions;
-use glocal_devices::update_forms;
-use glocal_enroll::folder::device_options;
-use glocal_enroll::{Chain, Controller, Renewal, renew, renew_if_needed};
+use glocal_core::name::HostPort;
+use glocal_devices::{renewal_options, update_forms};
+use glocal_enroll::{Chain, Controller, Renewal, renew, renew_at, renew_if_needed};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
@@ -26,12 +26,15 @@ Examples:
   glocal renew --watch          keeps running, and renews each in time
   glocal renew press --force    renews one now
   glocal renew --folder press-7 renews the folder of a device
+  glocal renew --controller hub.example:32020
+                                renews now, after the hub has moved and lost its old address
 
 Without a name or --folder, the command also renews the current directory, if that is a folder from
 'glocal enrol'.
 A certificate is due after two thirds of its lifetime, and can be renewed until 90 days after its
 end. Key and names stay. Files from --form, such as agent.p12, are updated, too.
 After 'glocal fabric rekey', it is renewed early, and root.pem follows the fabric's root.
+It is also renewed early if the hub has a new address.
 A context from 'glocal join' also gets the current brokers of its region.
 Brokers and other commands renew by themselves. The package has a timer:
   systemctl enable --now glocal-renew@USER.timer
@@ -57,6 +60,9 @@ pub(crate) struct Args {
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
+    /// Renews now at this address of the controller, for a client that has missed a move of the hub.
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::init::address)]
+    controller: Option<HostPort>,
     /// Prints one JSON object per context or folder.
     #[arg(long)]
     json: bool,
@@ -91,8 +97,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut has_failed = false;
         for holder in holders {
             let result = match &holder {
-                Holder::Context(name) => renew_context(name, args.force).await,
-                Holder::Folder(path) => renew_folder(path, args.force).await,
+                Holder::Context(name) => renew_context(name, &args).await,
+                Holder::Folder(path) => renew_folder(path, &args).await,
             };
             let is_demanded = args.force && args.is_selective();
             has_failed |= result.is_err() || (is_demanded && matches!(result, Ok(Renewal::NotRenewable)));
@@ -143,7 +149,7 @@ async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
         for holder in args.holders()? {
             let options = match &holder {
                 Holder::Context(name) => options_of(name).ok().map(|options| spare::select(options, true)),
-                Holder::Folder(path) => Some(device_options(path)),
+                Holder::Folder(path) => renewal_options(path).ok(),
             };
             options.map(|options| tasks.spawn(keep_renewed(options)));
         }
@@ -155,28 +161,31 @@ fn options_of(name: &str) -> anyhow::Result<ConnectOptions> {
     saved_options(name, Store::open()?.load(name)?)
 }
 
-async fn renew_folder(path: &Path, force: bool) -> anyhow::Result<Renewal> {
-    let options = device_options(path);
+async fn renew_folder(path: &Path, args: &Args) -> anyhow::Result<Renewal> {
+    let options = renewal_options(path)?;
     // Otherwise a lost key would show only when the renewal is due.
     options.tls()?;
-    let renewal = renew_when_ready(&options, force).await?;
+    let renewal = renew_when_ready(&options, args).await?;
     update_forms(path)?;
     Ok(renewal)
 }
 
-async fn renew_when_ready(options: &ConnectOptions, force: bool) -> anyhow::Result<Renewal> {
+async fn renew_when_ready(options: &ConnectOptions, args: &Args) -> anyhow::Result<Renewal> {
     let attempt = || async {
+        if let Some(address) = args.controller.clone().filter(|_| Controller::of(options).is_ok()) {
+            return renew_at(address, options).await.map(Renewal::Renewed);
+        }
         match renew_if_needed(options).await? {
-            Renewal::NotDue(_) | Renewal::Waiting(_) if force => renew(options).await.map(Renewal::Renewed),
+            Renewal::NotDue(_) | Renewal::Waiting(_) if args.force => renew(options).await.map(Renewal::Renewed),
             other => Ok(other),
         }
     };
     when_ready(attempt).await
 }
 
-async fn renew_context(name: &str, force: bool) -> anyhow::Result<Renewal> {
+async fn renew_context(name: &str, args: &Args) -> anyhow::Result<Renewal> {
     let saved = options_of(name)?;
-    let options = spare::select(saved.clone(), force);
+    let options = spare::select(saved.clone(), args.force || args.controller.is_some());
     if let Some((original, copy)) =
         spare::file_of(&saved).zip(spare::file_of(&options)).filter(|(one, other)| one != other)
     {
@@ -188,7 +197,7 @@ async fn renew_context(name: &str, force: bool) -> anyhow::Result<Renewal> {
             ),
         );
     }
-    let renewal = renew_when_ready(&options, force).await?;
+    let renewal = renew_when_ready(&options, args).await?;
     forms::update(&options)?;
     forms::warn_of_unmaintained(&options);
     // The certificate is valid, so a controller that is down is no failure.

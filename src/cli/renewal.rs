@@ -48,10 +48,12 @@ pub(super) async fn before_use(options: &ConnectOptions) {
         if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
     let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
         Ok(Ok(renewal)) => {
-            if matches!(renewal, Renewal::Renewed(_)) {
+            let is_renewed = matches!(renewal, Renewal::Renewed(_));
+            if is_renewed {
                 forms::update_or_warn(options);
             }
-            if has_several_roots(options) {
+            // A renewal keeps the controller's address. This also asks whether it has a new one.
+            if is_renewed || has_several_roots(options) {
                 after_rekey(options).await;
             }
             return;
@@ -62,7 +64,7 @@ pub(super) async fn before_use(options: &ConnectOptions) {
     complain("warning", &format!("the certificate {verb} {}, and was not renewed: {failure}", date(chain.ends())));
 }
 
-/// Follows a rekey, if there was one. Returns true if the certificate is new.
+/// Follows a rekey or a move of the controller, if there was one. Returns true if the certificate is new.
 pub(super) async fn after_rekey(options: &ConnectOptions) -> bool {
     match tokio::time::timeout(EARLY_PATIENCE, when_ready(|| renew_if_needed(options))).await {
         Ok(Ok(Renewal::Renewed(_))) => {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::remote::Query;
 use glocal_node::ops::protocol::routes::{KnownEdge, Route, Routes, TenantRoutes};
 
 use super::output::Out;
@@ -12,6 +12,7 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   glocal routes --state-dir state
   glocal routes --state-dir state --tenant acme
+  glocal routes --broker north/b1    at the controller: the routes of a site
   glocal routes --state-dir state --json | jq '.edges[] | select(.cost == null) | .name'
 
 Every tenant has routes of its own, over the edges that are up and allow it. So it has no route to
@@ -21,7 +22,7 @@ Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
 
 /// Runs the command.
 pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
-    status::run(args, Request::Routes, show)
+    status::run(args, Query::Routes, show)
 }
 
 /// Shows the edges of the fabric and the routes of each tenant.

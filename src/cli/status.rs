@@ -1,13 +1,14 @@
-//! `glocal status`: shows the status of a broker on this machine.
+//! `glocal status`: shows the status or the log of a broker on this machine. At the controller, it can also ask another broker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use glocal_core::count::{Drop as DropReason, Harm};
-use glocal_core::name::Class;
+use glocal_core::name::{Class, NodeId};
 use glocal_core::time::UnixTime;
 use glocal_node::controller::brokers::BrokerState;
-use glocal_node::ops::protocol::Request;
+use glocal_node::ops::protocol::Log;
+use glocal_node::ops::protocol::remote::Query;
 use glocal_node::ops::protocol::status::{AwaitedSection, ClassCounts, EdgeSummary, Status, TenantStatus};
 use serde::de::DeserializeOwned;
 
@@ -18,6 +19,7 @@ use super::usage;
 mod brokers;
 mod outlook;
 mod problems;
+mod remote;
 mod revoked;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -27,6 +29,8 @@ Examples:
   glocal status --socket state/glocal.sock --tenant acme
   glocal status --json | jq '.problems[] | {level, reason, brokers, text}'
   glocal status --state-dir state --revoked carol@region-a.pem
+  glocal status --broker north/b1                         at the controller: the status of a site
+  glocal status --broker north/b1 --log 100               the last lines of its log
 
 Exit codes: 0 the broker answered, 1 it did not or has not started yet, 2 wrong usage.
 With --check, 0 also means that no problem is critical, and no broker silent, cut off or awaited
@@ -40,7 +44,11 @@ const TABLE_ROWS: usize = 20;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    broker: Broker,
+    local: Broker,
+
+    /// At the controller: asks this broker instead. It must allow that with 'remote_status = true'.
+    #[arg(long, value_name = "REGION/NAME", value_parser = glocal_fabric::plan::node_name)]
+    broker: Option<NodeId>,
 
     /// Shows only this tenant.
     #[arg(long)]
@@ -66,18 +74,26 @@ pub(crate) struct StatusArgs {
     all: bool,
 
     /// Only checks that the bundle in force revokes this certificate; the exit code is 1 if it does not.
-    #[arg(long, value_name = "FILE", conflicts_with = "tenant")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["tenant", "broker"])]
     revoked: Option<PathBuf>,
+
+    /// Only prints so many of the last lines of the broker's log. It keeps 256 KiB of them in memory.
+    #[arg(long, value_name = "LINES", conflicts_with_all = ["tenant", "check", "all", "revoked"])]
+    log: Option<usize>,
 }
 
 /// Runs `glocal status`.
 pub(crate) fn run_status(args: StatusArgs) -> anyhow::Result<ExitCode> {
-    let StatusArgs { report, check, all, revoked } = args;
+    let StatusArgs { report, check, all, revoked, log } = args;
     let json = report.json;
     if let Some(file) = revoked {
-        return revoked::check(report.broker, &file, json);
+        return revoked::check(report.local, &file, json);
     }
-    let received: Received<Status> = ask(report, Request::Status)?;
+    if let Some(lines) = log {
+        let received: Received<Log> = report.send(Query::Log(lines))?;
+        return output::print(json, &received.json, |out| print_lines(out, received.report.lines));
+    }
+    let received: Received<Status> = ask(report, Query::Status)?;
     let list = problems::List::of(&received.report);
     let printed = output::print(json, &received.json, |out| show(out, &received.report, &list, all));
     // The verdict holds also if the reader has closed the pipe.
@@ -90,20 +106,29 @@ pub(crate) fn run_status(args: StatusArgs) -> anyhow::Result<ExitCode> {
 /// Requests a report about one tenant or about all. Prints it as JSON or with `show`.
 pub(crate) fn run<T: DeserializeOwned>(
     args: Args,
-    request: fn(Option<String>) -> Request,
+    query: fn(Option<String>) -> Query,
     show: impl FnOnce(&mut Out, &T) -> anyhow::Result<()>,
 ) -> anyhow::Result<ExitCode> {
     let json = args.json;
-    let received: Received<T> = ask(args, request)?;
+    let received: Received<T> = ask(args, query)?;
     output::print(json, &received.json, |out| show(out, &received.report))
 }
 
-fn ask<T: DeserializeOwned>(args: Args, request: fn(Option<String>) -> Request) -> anyhow::Result<Received<T>> {
-    let Args { broker, tenant, .. } = args;
+fn ask<T: DeserializeOwned>(args: Args, query: fn(Option<String>) -> Query) -> anyhow::Result<Received<T>> {
+    let tenant = args.tenant.clone();
     if tenant.as_deref().is_some_and(|t| t.split_whitespace().count() != 1) {
         return Err(usage("--tenant is not a tenant id", "use a single word, such as acme"));
     }
-    broker.ask(&request(tenant), DEADLINE)
+    args.send(query(tenant))
+}
+
+impl Args {
+    fn send<T: DeserializeOwned>(self, query: Query) -> anyhow::Result<Received<T>> {
+        match &self.broker {
+            Some(broker) => remote::ask(&self.local, broker, query),
+            None => self.local.ask(&query.into(), DEADLINE),
+        }
+    }
 }
 
 /// Returns the cell for the edge that a route begins with.

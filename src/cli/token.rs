@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use glocal_controller::edit::NewBroker;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::listener::{Listener, PORT_DEFAULT};
@@ -84,7 +85,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the client. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "is_site", "site_name", "stream_bytes", "cut_off"])]
+    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "enroll_proxy_port", "is_site", "site_name", "stream_bytes", "cut_off"])]
     agent: Option<String>,
     /// Name of the broker. A new region is added.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
@@ -118,6 +119,9 @@ pub(crate) struct BrokerArgs {
     metered: bool,
     #[command(flatten)]
     ports: PortArgs,
+    /// TCP port, such as 32021, of an HTTP proxy through which devices that reach only this broker join and renew; none by default.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    enroll_proxy_port: Option<u16>,
     #[command(flatten)]
     as_site: site::Args,
     #[command(flatten)]
@@ -263,7 +267,8 @@ pub(super) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, js
 fn create_for_broker(control: &Control, id: &NodeId, args: &BrokerArgs, uses: u32) -> anyhow::Result<CreatedToken> {
     let purpose = Purpose { broker: true, name: id.to_string() };
     Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
-    let broker = args.ports.broker(id.clone(), args.hosts.clone());
+    let broker =
+        NewBroker { enroll_proxy_port: args.enroll_proxy_port, ..args.ports.broker(id.clone(), args.hosts.clone()) };
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
     let before = control.directory.applied()?;
     let changed = control.edit(|draft| {

@@ -64,6 +64,8 @@ pub struct NewBroker {
     pub mqtt_port: Option<u16>,
     /// TCP port of tunnels, native clients and enrolment together.
     pub single_port: Option<u16>,
+    /// TCP port of the proxy through which devices reach the controller.
+    pub enroll_proxy_port: Option<u16>,
 }
 
 impl NewBroker {
@@ -77,6 +79,7 @@ impl NewBroker {
             Listener::Http => self.http_port.map(i64::from),
             Listener::Mqtt => self.mqtt_port.map(i64::from),
             Listener::Single => self.single_port.map(i64::from),
+            Listener::EnrollProxy => self.enroll_proxy_port.map(i64::from),
             Listener::Enroll => None,
         }
     }

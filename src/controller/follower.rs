@@ -6,6 +6,8 @@
 mod credentials;
 mod health;
 mod kept;
+mod moves;
+mod questions;
 mod rest;
 mod returns;
 mod usage;
@@ -21,6 +23,7 @@ use base64::prelude::BASE64_STANDARD;
 use glocal_client::PemSource;
 use glocal_core::access::bundle::{GRACE_PERIODS, Head, KNOWN_EXTENSIONS};
 use glocal_core::backoff::Backoff;
+use glocal_core::name::HostPort;
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Authorities, Chain, Controller, EnrollError, roots_parameter};
@@ -38,6 +41,7 @@ use self::credentials::{
     take_waiting,
 };
 use self::kept::Kept;
+use self::moves::Move;
 use crate::directory::{digest_of, envelope_of, write, write_addresses};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
@@ -158,7 +162,7 @@ fn controller_of_store(config: &Config) -> Option<Controller> {
     let roots = first_roots(config)?;
     let file = read_bundle_file(&config.bundle, &roots, 0, now).ok()?;
     file.pieces.iter().find_map(|piece| piece.section.store_at(&config.node))?;
-    Controller::of(&credentials(config, &roots).ok()?).ok()
+    credentials::controller(config, &credentials(config, &roots).ok()?).ok()
 }
 
 /// Returns true for further errors that may end by themselves: the controller may renew its own certificate, somebody may set a clock, or
@@ -196,13 +200,13 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
     wait.borrow_mut().begin(defect);
 
     // There may have been a rekey while the broker was off.
-    let authorities = Authorities::fetch(&options).await?;
+    let authorities = Authorities::fetch(&credentials::controller(config, &options)?, &options).await?;
     store_successors(config, &options, &authorities)?;
     let roots = first_roots(config).unwrap_or(roots);
     let mut options = credentials(config, &roots)?;
     let mut chain = Chain::of(&options)?;
     if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
-        chain = new_certificate(config, &options).await?;
+        chain = new_certificate(config, &credentials::controller(config, &options)?, &options).await?;
         if chain.ends() < unix_now() {
             return Ok(Files::Expired);
         }
@@ -211,7 +215,7 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
         }
     }
     if bundle_defect(config, &roots, &chain).is_some() {
-        replace_bundle(config, &roots, &Controller::of(&options)?).await?;
+        replace_bundle(config, &roots, &credentials::controller(config, &options)?).await?;
         if has_only_expired_bundles(config, &roots) {
             return Ok(Files::Expired);
         }
@@ -288,8 +292,10 @@ pub(crate) fn start(context: &Context) {
                 let _ = changes.changed().await;
             }
             tracing::info!(node = %own.shared.node, "Installed region-CA-signed identity");
+            let pending = Move::default();
             tokio::join!(
-                keep_fetching(&own),
+                keep_fetching(&own, &pending),
+                moves::keep_following(&own, &pending),
                 keep_renewing(&own),
                 health::keep_reporting(&own),
                 usage::keep_sending(&own)
@@ -314,14 +320,14 @@ struct Fetched {
     lacks_rekey: bool,
 }
 
-async fn keep_fetching(context: &Context) {
+async fn keep_fetching(context: &Context, pending: &Move) {
     let mut fetched = Fetched::default();
     let mut kept = Kept::new(context);
     let mut followed = String::new();
     let mut pause = LOOK;
     loop {
         let mut changes = context.changes.subscribe();
-        let mut failure = fetch(context, &mut fetched, &mut kept).await.err();
+        let mut failure = fetch(context, &mut fetched, &mut kept, pending).await.err();
         returns::keep_witness(context);
         if may_lack_rekey(context, failure.as_ref(), fetched.tag != followed) {
             // Neighbours get the time to take the bundle that admits the next certificate.
@@ -365,17 +371,28 @@ async fn keep_fetching(context: &Context) {
     }
 }
 
-/// Waits until bridges begin to lead to another run of the controller than the one that has answered last.
+/// Waits for a sign that the path to the controller has changed: bridges lead to another run of it than the one that has answered
+/// last, lead to it again after a loss, or were dialled anew.
 async fn controller_returns(context: &Context) {
     let reached = async || {
         let controller = context.trust().bundle().head().resigner.clone()?;
         context.control.reached().await.get(&controller).copied()
     };
+    let dials = || -> u64 {
+        let edges = context.edges.list();
+        edges.iter().filter(|edge| edge.state().dialled).map(|edge| edge.ups.value()).sum()
+    };
     let first = reached().await;
+    let first_dials = dials();
+    let mut was_lost = false;
     loop {
         tokio::time::sleep(2 * LOOK).await;
+        let Some(run) = reached().await else {
+            was_lost = first.is_some();
+            continue;
+        };
         let answered = context.controller.enrolment.health_to.load(Ordering::Relaxed);
-        if reached().await.is_some_and(|run| Some(run) != first && run != answered) {
+        if was_lost || dials() > first_dials || (Some(run) != first && run != answered) {
             return;
         }
     }
@@ -392,9 +409,9 @@ fn may_lack_rekey(context: &Context, failure: Option<&EnrollError>, is_new_answe
 }
 
 /// Reports the last answer, waits for the next one, and puts it into force.
-async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Result<(), EnrollError> {
+async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pending: &Move) -> Result<(), EnrollError> {
     let options = credentials::running(context)?;
-    let controller = Controller::of(&options)?;
+    let controller = credentials::controller(&context.config(), &options)?;
     ask_again(context, &controller).await?;
     let has_rested = std::mem::take(&mut fetched.may_rest);
     let is_current = rest::is_possible(context, fetched).await;
@@ -415,8 +432,15 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Res
         roots_parameter(&options.root_certificates()?)
     );
     let poller = kept.share(context, controller.clone());
+    let mut question = None;
+    let on_head = |head: glocal_enroll::Head| {
+        if let Some(date) = head.date {
+            clock.note(unix_now(), date);
+        }
+        question = head.question;
+    };
     let answer = tokio::select! {
-        answer = poller.poll_dated::<NodeFiles>(&path, |date| clock.note(unix_now(), date)) => answer,
+        answer = poller.poll_with::<NodeFiles>(&path, on_head) => answer,
         () = rest::until(context, fetched, true), if !rests => return Ok(()),
         // The open request would fail when its certificate expires.
         () = credentials::replaced(context) => return Ok(()),
@@ -427,7 +451,10 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Res
         }
     };
     health::note_answer(context, &answer);
-    let Some(files) = answer? else {
+    if let Some(question) = question {
+        questions::answer(context, controller.address().clone(), &question).await;
+    }
+    let Some(mut files) = answer? else {
         fetched.may_rest = is_current;
         return Ok(());
     };
@@ -447,6 +474,9 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept) -> Res
     // A controller from a backup has old addresses and hosts, too.
     let in_force = context.trust();
     if (epoch, version) == (in_force.bundle().head().epoch, in_force.bundle().head().version) {
+        moves::note(context, pending, &mut files);
+        let targets = files.proxy_targets.iter().filter_map(|address| HostPort::parse(address).ok());
+        context.controller.enroll_proxy.set_targets(targets.collect());
         if store_files(&config, &files, &bytes)? {
             context.reloader.reload(context).await;
         }
@@ -505,6 +535,7 @@ async fn keep_renewing(context: &Context) {
             let failure = follow_waiting(context, &chain).await.err();
             let warning = failure.map(|error| format!("the certificate was not renewed: {error}"));
             context.controller.enrolment.set_warning("successor", warning);
+            context.controller.enrolment.set_warning("address", moves::setting_warning(context, chain.controller()));
         }
         let now = unix_now();
         let is_due = own_chain(context).is_some_and(|chain| now >= chain.due() || now < chain.name().not_before);

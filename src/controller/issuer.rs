@@ -3,6 +3,7 @@
 //! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the plan. No
 //! certificate leaves that the bundle would refuse.
 
+mod addresses;
 mod clients;
 mod creators;
 mod enrol;
@@ -28,6 +29,7 @@ use glocal_fabric::{Plan, rekey};
 use glocal_pki::Usage;
 use rustls_pki_types::CertificateDer;
 
+pub use self::addresses::Dependant;
 pub use self::refusal::Refusal;
 pub use self::stragglers::{Lack, Straggler};
 use crate::Directory;
@@ -80,7 +82,7 @@ impl Issuer<'_> {
         self.sign(&ca, &request, key, start, self.plan.controller_address())
     }
 
-    /// Renews the certificate of a peer that has proved to have its key.
+    /// Renews the certificate of a peer that has proved to have its key. `dialled` is the address at which it has reached the controller.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -89,6 +91,7 @@ impl Issuer<'_> {
         old: &CertificateDer<'static>,
         region: &Label,
         key: &PublicKey,
+        dialled: Option<&HostPort>,
     ) -> Result<(Holder, Chain), Refusal> {
         let forbidden = |text: &str| Refusal::Forbidden(text.to_owned());
         let ca = self.authority(region)?;
@@ -117,7 +120,7 @@ impl Issuer<'_> {
         self.check_key(&name, key.id())?;
 
         let start = self.start_of_renewal(&holder, issued);
-        let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
+        let controller = self.address_of_renewal(glocal_pki::controller::of(old), dialled);
         let request = self.request(&holder, crate::directory::tokens::days(self.directory, key.id())?)?;
         let chain = self.sign(&ca, &request, key, start, controller)?;
         self.note(&chain, true);

@@ -107,6 +107,7 @@ pub fn start(context: &Context) -> Result<(), StartError> {
     let address = settings.listen;
     server::start(Arc::clone(&controller), address).map_err(|source| StartError::Listen { address, source })?;
     context.tasks.spawn(monitoring::watch_brokers(Arc::clone(&controller)));
+    context.tasks.spawn(monitoring::watch_move(Arc::clone(&controller)));
     context.tasks.spawn(monitoring::log_changes(Arc::clone(&controller)));
     context.tasks.spawn(maintenance::run(controller));
     Ok(())

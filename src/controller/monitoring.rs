@@ -1,19 +1,21 @@
-//! Keeps the controller's list of brokers up to date, and logs the changes that local commands have made.
+//! Keeps the controller's list of brokers and its warning about a move up to date, and logs the changes that local commands have made.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use glocal_core::name::NodeId;
 use glocal_fabric::plan::NodePlan;
 use glocal_node::controller::brokers::BrokerState;
 
 use crate::directory::reports::{self, Standing};
-use crate::issuer::Issuer;
+use crate::issuer::{Dependant, Issuer};
 use crate::server::Controller;
 
 const BROKERS_LOOK: Duration = Duration::from_secs(5);
 const RECORDS_LOOK: Duration = Duration::from_secs(1);
+/// Ratio of the pause to the time that a search of all certificates takes. So a large fabric is searched less often.
+const SEARCH_PAUSE_FACTOR: u32 = 20;
 
 /// Logs the changes of local commands until the node ends.
 pub(crate) async fn log_changes(controller: Arc<Controller>) {
@@ -26,6 +28,38 @@ pub(crate) async fn log_changes(controller: Arc<Controller>) {
     }
 }
 
+/// Warns of the brokers and clients that still depend on an earlier address of the controller, until the node ends.
+pub(crate) async fn watch_move(controller: Arc<Controller>) {
+    let context = &controller.context;
+    let mut checked = None;
+    while !context.stop.is_cancelled() {
+        let mut pause = BROKERS_LOOK;
+        let plan = controller.plan();
+        let addresses = (plan.controller_address(), plan.controller_addresses());
+        // The search reads every client's file. Once nobody is left, only a plan with other addresses can change its result.
+        if checked.as_ref() != Some(&addresses) {
+            let began = Instant::now();
+            let behind = controller.decide(|issuer| issuer.left_behind()).await;
+            pause = pause.max(began.elapsed() * SEARCH_PAUSE_FACTOR);
+            checked = behind.as_ref().is_ok_and(Vec::is_empty).then_some(addresses);
+            if let Ok(behind) = behind {
+                context.controller.enrolment.set_warning("move", move_warning(&behind));
+            }
+        }
+        context.stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+    }
+}
+
+fn move_warning(behind: &[Dependant]) -> Option<String> {
+    (!behind.is_empty()).then(|| {
+        format!(
+            "the controller has moved, but {}. Keep the earlier address working until they have renewed at the new one. \
+             Brokers do that by themselves, and clients with 'glocal renew'",
+            Dependant::describe(behind)
+        )
+    })
+}
+
 /// Keeps the list of brokers up to date until the node ends. Logs each broker that becomes silent, or calls again.
 pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
     let context = &controller.context;
@@ -34,6 +68,7 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
         if let Ok(planned) = controller.decide(|issuer| Ok(planned(issuer))).await {
             context.controller.brokers.follow_plan(planned);
         }
+        context.controller.questions.drop_abandoned(context.clock.now());
         let reached = context.control.reached().await;
         context.controller.brokers.note_reached(|node| reached.contains_key(node), context.clock.now());
         let before = std::mem::take(&mut silent);

@@ -14,6 +14,7 @@ mod est;
 mod fetches;
 mod health;
 mod offers;
+mod questions;
 mod queues;
 mod returns;
 mod usage;
@@ -296,6 +297,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request
         (Method::GET, api::TOKEN, _) => est::purpose(call).await,
         (Method::GET, api::NODE, _) => brokers::node_files(call).await,
         (Method::POST, api::HEALTH, _) => health::take(call).await,
+        (Method::POST, api::ANSWER, _) => questions::take_answer(call).await,
         (Method::POST, api::RETURNS, _) => returns::take(call).await,
         (Method::GET, api::BROKER_USAGE, _) => usage::list(call).await,
         (Method::POST, api::BROKER_USAGE, _) => usage::take(call).await,
@@ -317,7 +319,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request
         if context.logs_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",
-                api::HEALTH | api::RETURNS | api::BROKER_USAGE => "report",
+                api::HEALTH | api::ANSWER | api::RETURNS | api::BROKER_USAGE => "report",
                 _ if agent.is_some() => "lookup",
                 _ if path.ends_with(glocal_enroll::est::RENEW) => "renewal",
                 _ => "enrolment",

@@ -71,6 +71,7 @@ fn broker(name: &str, host: &str) -> NewBroker {
         http_port: None,
         mqtt_port: None,
         single_port: None,
+        enroll_proxy_port: None,
     }
 }
 
@@ -145,6 +146,6 @@ impl Fabric {
 
     fn renew(&self, seconds: i64, old: &Chain, key: &PublicKey) -> Result<Chain, Refusal> {
         let region = old.name().region.clone().unwrap();
-        self.after(seconds, |issuer| Ok(issuer.renew(&old.certificates()[0], &region, key)?.1))
+        self.after(seconds, |issuer| Ok(issuer.renew(&old.certificates()[0], &region, key, None)?.1))
     }
 }

@@ -65,6 +65,8 @@ listeners! {
     Mqtt: "mqtt_port", Tcp, Opened::IfSet, "mqtt", Some("mqtt_address");
     /// Tunnels, native sessions and, on the controller, machines that join or renew. The ALPN chooses.
     Single: "single_port", Tcp, Opened::IfSet, "single", Some("single_address");
+    /// HTTP proxy through which devices reach the controller's enrolment, and nothing else.
+    EnrollProxy: "enroll_proxy_port", Tcp, Opened::IfSet, "enroll proxy", None;
     /// Machines that join or renew.
     Enroll: "enroll_port", Tcp, Opened::ByController, "enroll", Some("enroll_address");
 }

@@ -29,6 +29,8 @@ pub enum DeviceError {
     Write(PathBuf, #[source] io::Error),
     #[error("cannot delete '{}'", .0.display())]
     Delete(PathBuf, #[source] io::Error),
+    #[error("cannot use the proxy in '{}'", .0.display())]
+    Proxy(PathBuf, #[source] io::Error),
     #[error("'{}' has no certificate of a client", .0.display())]
     NoClientCertificate(PathBuf),
     #[error("it has no certificate")]

@@ -18,6 +18,7 @@ mod folder;
 mod forms;
 mod list;
 mod password;
+mod proxy;
 mod requests;
 
 pub use enrolment::{Outcome, Report, enrol_all, renew_all, usable};
@@ -26,4 +27,5 @@ pub use folder::{Folder, agent_name, chain_in, prepare, unlisted, update_forms};
 pub use forms::{Form, Forms};
 pub use list::{Mistake, names};
 pub use password::new_password;
+pub use proxy::{renewal_options, save_proxy};
 pub use requests::assign_requests;

@@ -38,6 +38,13 @@ pub const USAGE: &str = "/glocal/v1/usage";
 pub const BROKER_USAGE: &str = "/glocal/v1/node/usage";
 /// `POST` of a broker with a bundle file that has more than the controller's. The answer is true if it was news.
 pub const RETURNS: &str = "/glocal/v1/returns";
+/// Route of a broker's answer to a [`QUESTION_HEADER`]. Its query is `id=<id of the question>`.
+pub const ANSWER: &str = "/glocal/v1/node/answer";
+
+/// Header in a response of [`NODE`] with an operator's question for the broker: `<id> <JSON in base64>`.
+pub const QUESTION_HEADER: &str = "glocal-question";
+/// Header in a response of `cacerts` with the controller's present address, if the caller's certificate names another one.
+pub const MOVED_HEADER: &str = "glocal-moved-to";
 
 /// Answer of [`REACH`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +110,12 @@ pub struct NodeFiles {
     pub tunnels: BTreeMap<String, String>,
     /// Hosts that its certificate should have.
     pub hosts: Vec<String>,
+    /// Present address of the controller, if the broker's certificate names another one. The broker should renew there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
+    /// Addresses of the controller that devices may ask for at the broker's `enroll_proxy_port`, if the plan gives it one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proxy_targets: Vec<String>,
     /// Longest cut that its certificate should outlast, in days, if the plan sets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_days: Option<u32>,

@@ -9,6 +9,7 @@ use std::path::Path;
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::ROOTS_MAX;
+use glocal_core::name::HostPort;
 use glocal_core::text::hex;
 use glocal_pki::succession::{is_of_root, is_self_signed, succession};
 use glocal_pki::{Roots, key_of};
@@ -20,19 +21,22 @@ use crate::{Chain, Controller, EnrollError, est, file};
 
 /// A controller's answer to `cacerts`.
 #[derive(Clone, Debug)]
-pub struct Authorities(Vec<CertificateDer<'static>>);
+pub struct Authorities {
+    certificates: Vec<CertificateDer<'static>>,
+    /// Present address of the controller, if the holder's certificate names another one.
+    pub(crate) moved_to: Option<HostPort>,
+}
 
 impl Authorities {
     /// Asks the controller of a holder, which may have a newer root than the holder.
     ///
     /// # Errors
     /// [`EnrollError`].
-    pub async fn fetch(options: &ConnectOptions) -> Result<Self, EnrollError> {
+    pub async fn fetch(controller: &Controller, options: &ConnectOptions) -> Result<Self, EnrollError> {
         let chain = Chain::of(options)?;
         let region = chain.name().region.as_ref().ok_or(EnrollError::NotRenewable("it names no region"))?;
         let path = est::path(region, est::CA_CERTIFICATES);
-        let controller = Controller::of(options)?;
-        let distrust = match Self::get(&controller, &path).await {
+        let distrust = match Self::get(controller, &path).await {
             Err(error @ EnrollError::Untrusted { .. }) => error,
             answer => return answer,
         };
@@ -45,24 +49,26 @@ impl Authorities {
             return Err(distrust);
         }
         let root = PemSource::Text(own.iter().chain(&new).map(|root| to_pem(root)).collect());
-        Self::get(&Controller::of(&ConnectOptions { root, ..options.clone() })?, &path).await
+        let options = ConnectOptions { root, ..options.clone() };
+        Self::get(&Controller::at(controller.address().clone(), &options)?, &path).await
     }
 
     pub(crate) async fn get(controller: &Controller, path: &str) -> Result<Self, EnrollError> {
         let answer = controller.call(Method::GET, path, None).await?;
         let all = est::decode_certificates(&answer.body);
-        all.map(Self).ok_or_else(|| EnrollError::BadAnswer("it has no certificates".to_owned()))
+        let certificates = all.ok_or_else(|| EnrollError::BadAnswer("it has no certificates".to_owned()))?;
+        Ok(Self { certificates, moved_to: answer.head.moved_to })
     }
 
     /// Returns the roots in use. There are two while the root is replaced.
     pub(crate) fn roots(&self) -> Vec<CertificateDer<'static>> {
-        self.0.iter().filter(|certificate| is_self_signed(certificate)).take(ROOTS_MAX).cloned().collect()
+        self.certificates.iter().filter(|certificate| is_self_signed(certificate)).take(ROOTS_MAX).cloned().collect()
     }
 
     /// Returns the links and roots that continue `own`.
     #[must_use]
     pub fn succession(&self, own: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
-        Roots::new(own).map(|roots| succession(&roots, &self.0)).unwrap_or_default()
+        Roots::new(own).map(|roots| succession(&roots, &self.certificates)).unwrap_or_default()
     }
 
     /// Returns true if the region's present CA has issued a chain.
@@ -98,7 +104,7 @@ impl Authorities {
     }
 
     fn of_region(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        self.0.iter().filter(|certificate| !is_of_root(certificate) && !is_self_signed(certificate))
+        self.certificates.iter().filter(|certificate| !is_of_root(certificate) && !is_self_signed(certificate))
     }
 
     fn new_roots(&self, own: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {

@@ -6,14 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use glocal_core::name::HostPort;
 use glocal_core::time::UnixTime;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, header};
+use hyper::{HeaderMap, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use crate::api;
 use crate::limits::ENROLL_ANSWER_BYTES_MAX;
 
 /// Longest pause after which a broker sends its next call on the connection of the last one, in seconds.
@@ -27,8 +29,30 @@ pub(crate) type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
+    pub(crate) head: Head,
+}
+
+/// The headers of a response that callers act on. A malformed one counts as absent.
+#[derive(Clone, Debug, Default)]
+pub struct Head {
     /// Time of the controller.
-    pub(crate) date: Option<UnixTime>,
+    pub date: Option<UnixTime>,
+    /// Value of [`api::MOVED_HEADER`].
+    pub moved_to: Option<HostPort>,
+    /// Value of [`api::QUESTION_HEADER`].
+    pub question: Option<String>,
+}
+
+impl Head {
+    fn of(headers: &HeaderMap) -> Self {
+        let text = |name: &str| headers.get(name)?.to_str().ok();
+        let date = text(header::DATE.as_str()).and_then(|date| httpdate::parse_http_date(date).ok());
+        Self {
+            date: date.map(crate::unix_time),
+            moved_to: text(api::MOVED_HEADER).and_then(|address| HostPort::parse(address).ok()),
+            question: text(api::QUESTION_HEADER).map(str::to_owned),
+        }
+    }
 }
 
 type Driver = http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>;
@@ -54,10 +78,9 @@ impl Connection {
             sender.ready().await?;
             let response = sender.send_request(request).await?;
             let status = response.status();
-            let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
-            let date = date.and_then(|date| httpdate::parse_http_date(date).ok()).map(crate::unix_time);
+            let head = Head::of(response.headers());
             let body = Limited::new(response.into_body(), ENROLL_ANSWER_BYTES_MAX).collect().await?.to_bytes();
-            Ok(Answer { status, body, date })
+            Ok(Answer { status, body, head })
         };
         let drive = async {
             // Its errors also reach the receiver, at the latest when it is dropped.

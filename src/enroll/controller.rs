@@ -11,7 +11,7 @@ use bytes::Bytes;
 use glocal_client::dial::{self, Foreign, Proxy};
 use glocal_client::{Address, ConnectOptions, Scheme};
 use glocal_core::limits::{FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX};
-use glocal_core::name::HostPort;
+use glocal_core::name::{HostPort, NodeId};
 use glocal_core::text::printable;
 use http_body_util::Full;
 use hyper::{Method, Request, StatusCode, header};
@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::connection::{Answer, Connection, ExchangeError, KeptConnection};
+use crate::connection::{Answer, Connection, ExchangeError, Head, KeptConnection};
 use crate::{Chain, EnrollError, Secret, Token, api, pin};
 
 /// Time limit of an answer. The controller holds back some of them.
@@ -72,8 +72,27 @@ impl Controller {
     /// An error of the files.
     pub fn at(address: HostPort, options: &ConnectOptions) -> Result<Self, EnrollError> {
         // The expected node is the agent's own broker, which need not be the controller.
-        let tls = ConnectOptions { expected_node: None, ..options.clone() }.tls()?;
+        Self::expecting(None, address, options)
+    }
+
+    /// Works as [`Self::at`]. With a `broker`, no other one is accepted, even if its certificate names the same host.
+    ///
+    /// # Errors
+    /// An error of the files.
+    #[doc(hidden)]
+    pub fn expecting(
+        broker: Option<&NodeId>,
+        address: HostPort,
+        options: &ConnectOptions,
+    ) -> Result<Self, EnrollError> {
+        let tls = ConnectOptions { expected_node: broker.map(NodeId::to_string), ..options.clone() }.tls()?;
         Ok(Self::new(address, tls, options.addresses.iter().find_map(Address::proxy)))
+    }
+
+    /// Returns the address that its calls dial.
+    #[must_use]
+    pub const fn address(&self) -> &HostPort {
+        &self.address
     }
 
     /// Returns the controller that a token names.
@@ -127,23 +146,21 @@ impl Controller {
     /// # Errors
     /// [`EnrollError`].
     pub async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, EnrollError> {
-        self.poll_dated(path, |_| ()).await
+        self.poll_with(path, |_| ()).await
     }
 
-    /// Works as [`Self::poll`], and passes the controller's time to `on_date`.
+    /// Works as [`Self::poll`], and passes the head of the response to `on_head`.
     ///
     /// # Errors
     /// [`EnrollError`].
     #[doc(hidden)]
-    pub async fn poll_dated<T: DeserializeOwned>(
+    pub async fn poll_with<T: DeserializeOwned>(
         &self,
         path: &str,
-        on_date: impl FnOnce(glocal_core::time::UnixTime),
+        on_head: impl FnOnce(Head),
     ) -> Result<Option<T>, EnrollError> {
         let answer = self.call(Method::GET, path, None).await?;
-        if let Some(date) = answer.date {
-            on_date(date);
-        }
+        on_head(answer.head);
         if answer.body.is_empty() { Ok(None) } else { decode(&answer.body).map(Some) }
     }
 

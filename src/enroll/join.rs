@@ -75,7 +75,7 @@ impl Applicant {
         let answer = controller.call(Method::GET, api::TOKEN, None).await?;
         let here = crate::now();
         // This is the clock skew allowed in requests of administrators. Certificates are dated back by the same time.
-        if let Some(there) = answer.date
+        if let Some(there) = answer.head.date
             && here.0.abs_diff(there.0) > TENANT_REQUEST_SECONDS_MAX.unsigned_abs()
         {
             return Err(EnrollError::Clock { here, there });

@@ -46,6 +46,8 @@ pub use address_book::AddressBook;
 #[doc(hidden)]
 pub use authorities::{Authorities, root_name, roots_parameter};
 pub use chain::Chain;
+#[doc(hidden)]
+pub use connection::Head;
 pub use connection::KeptConnection;
 pub use controller::{Controller, with_proxy};
 pub use error::EnrollError;
@@ -53,7 +55,9 @@ pub use file::{check_writable, replace_file};
 pub use join::{Applicant, Enrolled, new_key};
 #[doc(hidden)]
 pub use renew::request_certificate;
-pub use renew::{Renewal, keep_renewed, renew, renew_if_due, renew_if_needed, renew_when_refused, request_renewal};
+pub use renew::{
+    Renewal, keep_renewed, renew, renew_at, renew_if_due, renew_if_needed, renew_when_refused, request_renewal,
+};
 pub use token::{Secret, Token, TokenError};
 #[doc(hidden)]
 pub use waiting::Waiting;

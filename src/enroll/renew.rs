@@ -7,6 +7,7 @@ use std::time::Duration;
 use glocal_client::{ConnectOptions, Event, PemSource};
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::CERTIFICATE_AHEAD_SECONDS_MAX;
+use glocal_core::name::HostPort;
 use glocal_core::time::UnixTime;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -39,7 +40,7 @@ pub enum Renewal {
 }
 
 /// Renews a client's certificate for as long as the future runs. Failed attempts are logged as warnings, and repeated.
-/// It asks the controller once an hour if there was a rekey. Returns at once if the certificate names no controller, or is not in a file.
+/// It asks the controller once an hour if there was a rekey or a move. Returns at once if the certificate names no controller, or is not in a file.
 pub async fn keep_renewed(options: ConnectOptions) {
     let mut pause_s = 1;
     loop {
@@ -129,7 +130,7 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     }
 
     check_writable(path)?;
-    let new = match request_certificate(options).await {
+    let new = match request_certificate(&Controller::of(options)?, options).await {
         Err(error @ EnrollError::Untrusted { .. }) => {
             return follow_rekey(options).await?.map(Renewal::Renewed).ok_or(error);
         }
@@ -155,20 +156,45 @@ fn can_wait_for(old: &Chain, new: &Chain) -> bool {
     old.issuer() == new.issuer() && old.name().not_before < begins && begins.0.saturating_add(margin) < old.ends().0
 }
 
-/// Works as [`renew_if_due`], and otherwise asks the controller if there was a rekey. It then renews early, and updates the file of the
-/// roots. A controller that cannot be reached is no error while the certificate is not due.
+/// Works as [`renew_if_due`], and asks the controller if there was a rekey, or if it has a new address. It then renews early, and after
+/// a rekey updates the file of the roots. A controller that cannot be reached is no error while the certificate is not due.
 ///
 /// # Errors
 /// [`EnrollError`].
 pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, EnrollError> {
-    let renewal = renew_if_due(options).await?;
-    let Renewal::NotDue(_) = renewal else { return Ok(renewal) };
-    let authorities = match Authorities::fetch(options).await {
+    let mut renewal = renew_if_due(options).await?;
+    let is_young = match renewal {
+        Renewal::NotDue(_) => true,
+        Renewal::Renewed(_) => false,
+        Renewal::NotRenewable | Renewal::Waiting(_) => return Ok(renewal),
+    };
+    let authorities = match Authorities::fetch(&Controller::of(options)?, options).await {
         Ok(authorities) => authorities,
-        Err(busy @ EnrollError::NotReady(_)) => return Err(busy),
+        Err(busy @ EnrollError::NotReady(_)) if is_young => return Err(busy),
         Err(_) => return Ok(renewal),
     };
-    Ok(follow(options, &authorities).await?.map_or(renewal, Renewal::Renewed))
+    if is_young && let Some(chain) = follow(options, &authorities).await? {
+        renewal = Renewal::Renewed(chain);
+    }
+    if let Some(address) = authorities.moved_to {
+        // Only a renewal at the new address gives a certificate that names it. So a mistyped address changes nothing.
+        match renew_at(address, options).await {
+            Ok(chain) => renewal = Renewal::Renewed(chain),
+            Err(error) => tracing::warn!("the certificate keeps the controller's earlier address: {error}"),
+        }
+    }
+    Ok(renewal)
+}
+
+/// Renews a client's certificate now, at another address of its controller. The new certificate names the controller's present address.
+///
+/// # Errors
+/// [`EnrollError`]. The file of the certificate is then unchanged.
+pub async fn renew_at(address: HostPort, options: &ConnectOptions) -> Result<Chain, EnrollError> {
+    // A client that has missed the move may have missed a rekey, too.
+    let authorities = Authorities::fetch(&Controller::at(address.clone(), options)?, options).await?;
+    authorities.store_roots(options)?;
+    replace_certificate(&Controller::at(address, options)?, options).await
 }
 
 /// Renews a client's certificate now, and replaces its file.
@@ -177,7 +203,7 @@ pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, Enroll
 /// [`EnrollError`]. The file is then unchanged.
 pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let old = Chain::of(options)?;
-    match replace_certificate(options).await {
+    match replace_certificate(&Controller::of(options)?, options).await {
         Ok(new) => Ok(after_new_issuer(options, &old, new).await),
         Err(error @ EnrollError::Untrusted { .. }) => follow_rekey(options).await?.ok_or(error),
         result => result,
@@ -195,7 +221,7 @@ async fn after_new_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> 
 
 /// Returns the new certificate if a rekey has made one necessary.
 async fn follow_rekey(options: &ConnectOptions) -> Result<Option<Chain>, EnrollError> {
-    follow(options, &Authorities::fetch(options).await?).await
+    follow(options, &Authorities::fetch(&Controller::of(options)?, options).await?).await
 }
 
 async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
@@ -204,15 +230,15 @@ async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<O
     let chain = Chain::of(options)?;
     // A renewal tells the controller that the new root has arrived.
     let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&chain) || chain.repeats_its_ca();
-    let renewed = if is_needed { Some(replace_certificate(options).await) } else { None };
+    let renewed = if is_needed { Some(replace_certificate(&Controller::of(options)?, options).await) } else { None };
     stored?;
     renewed.transpose()
 }
 
-async fn replace_certificate(options: &ConnectOptions) -> Result<Chain, EnrollError> {
+async fn replace_certificate(controller: &Controller, options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let path = certificate_file(options).ok_or(EnrollError::NotRenewable("it is not in a file"))?;
     check_writable(path)?;
-    install(path, request_renewal(options).await?)
+    install(path, request_usable(controller, options).await?)
 }
 
 /// The controller must not issue certificates that are thrown away.
@@ -232,7 +258,11 @@ fn install(path: &Path, chain: Chain) -> Result<Chain, EnrollError> {
 /// # Errors
 /// [`EnrollError`].
 pub async fn request_renewal(options: &ConnectOptions) -> Result<Chain, EnrollError> {
-    let new = request_certificate(options).await?;
+    request_usable(&Controller::of(options)?, options).await
+}
+
+async fn request_usable(controller: &Controller, options: &ConnectOptions) -> Result<Chain, EnrollError> {
+    let new = request_certificate(controller, options).await?;
     check_start(&Chain::of(options)?, &new, crate::now())?;
     Ok(new)
 }
@@ -241,8 +271,7 @@ pub async fn request_renewal(options: &ConnectOptions) -> Result<Chain, EnrollEr
 ///
 /// # Errors
 /// [`EnrollError`].
-pub async fn request_certificate(options: &ConnectOptions) -> Result<Chain, EnrollError> {
-    let controller = Controller::of(options)?;
+pub async fn request_certificate(controller: &Controller, options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let old = Chain::of(options)?;
     let region = old.name().region.as_ref().ok_or(EnrollError::NotRenewable("it names no region"))?;
     let identity = options.identity.as_ref().ok_or(EnrollError::NotRenewable("there is none"))?;
@@ -257,7 +286,7 @@ pub async fn request_certificate(options: &ConnectOptions) -> Result<Chain, Enro
         }
     };
     let path = format!("{}?{}", est::path(region, est::RENEW), roots_parameter(&options.root_certificates()?));
-    certify(&controller, &path, &key).await
+    certify(controller, &path, &key).await
 }
 
 /// A controller whose clock is ahead must not end a certificate that works.

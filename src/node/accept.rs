@@ -1,5 +1,6 @@
 //! Accepts incoming connections for the ports of clients, brokers and operators. This file has the shared code for TCP.
 
+pub(crate) mod enroll_proxy;
 pub(crate) mod quic;
 pub mod single_port;
 

@@ -35,7 +35,9 @@ use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
-use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, Ready};
+use glocal_wire::control::{
+    BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, FEATURE_WAKE, Ready,
+};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -180,7 +182,7 @@ async fn exchange_hello(
     let (mut control, edge, peer) = if let Some(Dialled { edge, number, asked }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&with_pace(hello(shared, link.edge(), number), asked).into()).await?;
+        control.writer.send(&with_features(hello(shared, link.edge(), number), asked).into()).await?;
         let peer = control.hello().await?;
         if check_hello(shared, &peer, peer_node)? != edge {
             return Err(HandshakeError::Edge.into());
@@ -198,7 +200,7 @@ async fn exchange_hello(
             }
         };
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
-        let own = with_pace(hello(shared, link.edge(), peer.dial), pace_of(&peer));
+        let own = with_features(hello(shared, link.edge(), peer.dial), pace_of(&peer));
         control.writer.send(&own.into()).await?;
         (control, edge, peer)
     };
@@ -209,7 +211,9 @@ async fn exchange_hello(
     Ok(Introduction { edge, control, peer, is_dedicated, pace })
 }
 
-const fn with_pace(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
+/// Adds the features that the node implements, and not the engine.
+const fn with_features(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
+    hello.features |= FEATURE_WAKE;
     hello.features |= match pace {
         Pace::Fast => 0,
         Pace::Calm => FEATURE_CALM,

@@ -86,6 +86,12 @@ pub struct Config {
     pub listen_address: IpAddr,
     /// The keys of all listeners.
     pub ports: Ports,
+    /// `enroll_proxy_daily_bytes`: bytes that `enroll_proxy_port` passes in 24 hours.
+    pub enroll_proxy_daily_bytes: u64,
+    /// `controller_address`: replaces the controller's address in the broker's certificate.
+    pub controller_address: Option<HostPort>,
+    /// `remote_status`: true if the controller's operator may read this broker's reports and log.
+    pub remote_status: bool,
     /// `nats_tls_first_ms`: time that a client on `nats_port` has to begin with TLS before the broker sends INFO in clear text.
     pub nats_tls_first_ms: u64,
     /// `nats_ws_allowed_origins`: origins of web pages that may open the WebSocket.

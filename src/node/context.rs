@@ -19,7 +19,9 @@ use crate::clients::relapses::Relapses;
 use crate::config::Config;
 use crate::control_queue::ControlHandle;
 use crate::controller::brokers::Brokers;
+use crate::controller::enroll_proxy::EnrollProxy;
 use crate::controller::enrolment::Enrolment;
+use crate::controller::questions::Questions;
 use crate::counters::NodeCounters;
 use crate::edges::dial_requests::DialRequests;
 use crate::edges::duplicates::Duplicates;
@@ -130,6 +132,10 @@ pub struct ControllerHandles {
     pub enrolment: Arc<Enrolment>,
     /// The other brokers, if this one is their controller.
     pub brokers: Arc<Brokers>,
+    /// The operator's questions for those brokers.
+    pub questions: Arc<Questions>,
+    /// State of `enroll_proxy_port`.
+    pub enroll_proxy: Arc<EnrollProxy>,
 }
 
 /// Part of the [`Context`] for the operator's page, reports and log.

@@ -3,5 +3,7 @@
 
 pub mod brokers;
 pub mod clock;
+pub mod enroll_proxy;
 pub mod enrolment;
 pub mod health;
+pub mod questions;

@@ -371,6 +371,8 @@ pub struct Listening {
     pub mqtt: Option<SocketAddr>,
     /// Address for tunnels, native sessions and enrolment.
     pub single: Option<SocketAddr>,
+    /// Address of the proxy for the enrolment of devices.
+    pub enroll_proxy: Option<SocketAddr>,
     /// Address for other brokers.
     pub bridge: SocketAddr,
     /// Address for operators over HTTP.
@@ -391,6 +393,7 @@ impl Listening {
             Listener::Http => self.http,
             Listener::Mqtt => self.mqtt,
             Listener::Single => self.single,
+            Listener::EnrollProxy => self.enroll_proxy,
             Listener::Enroll => None,
         }
     }

@@ -70,6 +70,8 @@ pub const FEATURE_INVENTORY: u64 = 16;
 pub const FEATURE_PATCHES: u64 = 32;
 /// Bit in [`BridgeHello::features`]: the dialler asks for the timing of a calm edge, or the accepter agrees.
 pub const FEATURE_CALM: u64 = 64;
+/// Bit in [`BridgeHello::features`]: a [`Ping`] from the sender's controller makes the sender call that controller.
+pub const FEATURE_WAKE: u64 = 128;
 
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {

@@ -312,6 +312,7 @@ fn listeners(at: &Listening) -> Vec<std::net::SocketAddr> {
         http,
         mqtt,
         single,
+        enroll_proxy,
         bridge,
         ops,
         socket: _,
@@ -320,7 +321,8 @@ fn listeners(at: &Listening) -> Vec<std::net::SocketAddr> {
     // HTTP is a client of the native machine, and run/tests/http_test.sh tries each of its routes.
     // `isolation_matrix/devices.rs` and run/tests/mqtt_test.sh try the packets of MQTT.
     // The single port passes native sessions to the same listener, and `mesh_single_port.rs` tries each of its protocols.
-    let others = [*nats_ws, *http, *mqtt, *single, Some(*bridge), *ops];
+    // The proxy for enrolment has no sessions, and run/tests/enroll_proxy_test.sh shows that it leads to none.
+    let others = [*nats_ws, *http, *mqtt, *single, *enroll_proxy, Some(*bridge), *ops];
     assert!(others.iter().flatten().all(|other| other != native_tcp));
     [Some(*native_tcp), Some(*native_quic), *nats].into_iter().flatten().collect()
 }

@@ -47,6 +47,7 @@ const NEWER_KEYS: [(Release, &[&str]); 5] = [
             "edge.rate",
             "edge.tenant_rate",
             "grace_period",
+            "node.enroll_proxy_port",
             "node.grace_period",
         ],
     ),

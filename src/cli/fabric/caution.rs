@@ -1,6 +1,7 @@
 //! Warns of side effects before a change of a running fabric, such as messages left behind in a store that is removed. The *plan*,
 //! the file that describes the fabric, does not show these.
 
+use glocal_controller::issuer::Dependant;
 use glocal_controller::single_port_warning;
 use glocal_core::access::bundle::Site;
 use glocal_core::listener::Listener;
@@ -25,6 +26,25 @@ pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> 
     let Some(warning) = single_port_warning(new, &loaded.config) else { return false };
     complain("warning", &format!("with this plan, {warning}"));
     true
+}
+
+/// Names the brokers and clients that could no longer renew, because the `new` plan drops their address of the controller.
+pub(super) fn warn_of_dependants(control: &Control, old: &Plan, new: &Plan) -> anyhow::Result<()> {
+    let kept = new.controller_addresses();
+    let dropped = Vec::from_iter(old.controller_addresses().into_iter().filter(|address| !kept.contains(address)));
+    // The search reads every client's file.
+    if dropped.is_empty() {
+        return Ok(());
+    }
+    let stranded = control.decide(|issuer| Ok(issuer.dependants(|address| dropped.contains(address))?))?;
+    if !stranded.is_empty() {
+        let advice = "they could not renew; keep it until 'glocal status' no longer names them";
+        complain(
+            "warning",
+            &format!("this plan drops an address of the controller, but {}: {advice}", Dependant::describe(&stranded)),
+        );
+    }
+    Ok(())
 }
 
 /// Warns of the messages that the home lacks of each site that the `new` plan renames. The copies stop until its streams are moved.

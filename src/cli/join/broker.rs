@@ -82,7 +82,11 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         is_first || saved_proxy(&installation).is_some_and(|saved| saved.to_string() == proxy.to_string())
     };
     let proxy_lines = proxy.filter(is_saved).map(|proxy| save_proxy(&installation, proxy)).transpose()?;
-    installation.write_config(&node, &files.settings, &paths, &proxy_lines.unwrap_or_default())?;
+    let mut further_lines = proxy_lines.unwrap_or_default();
+    if args.remote_status {
+        further_lines += "\nremote_status = true\n";
+    }
+    installation.write_config(&node, &files.settings, &paths, &further_lines)?;
     installation.as_owner(|| {
         write(&installation.dir.join(JOINED), format!("{id}\n").as_bytes())?;
         Ok(std::fs::remove_file(&new_key)?)
@@ -171,8 +175,12 @@ pub(super) fn start(
 ) -> anyhow::Result<ExitCode> {
     let config = installation.config();
     let node = installation.configured_node()?.with_context(|| format!("'{}' is missing", config.display()))?;
-    let proxy = Config::load(&config, &[], [])?.config.proxy;
+    let Config { proxy, remote_status, .. } = Config::load(&config, &[], [])?.config;
     let mut warnings = warnings.to_vec();
+    if args.remote_status && !remote_status {
+        let file = quoted(&config);
+        warnings.push(format!("--remote-status is not saved, because {file} exists; set remote_status = true there"));
+    }
     warnings.extend(unsaved_proxy(args, proxy.as_ref(), &quoted(&config), !has_new_files));
     let proxy = proxy.as_ref().map(Proxy::to_string);
     let document = json!({"broker": node.to_string(), "dir": installation.dir, "config": config, "proxy": proxy, "warnings": warnings});

@@ -114,6 +114,7 @@ pub(crate) fn note(
     // A leaf from a clock that was ahead ends later, but is not valid yet. One of a retired CA may soon be refused.
     let is_as_good = |old: &Chain| {
         new.certificates().get(1).is_none_or(|ca| pki::is_signed_by(old.leaf(), ca))
+            && new.controller() == old.controller()
             && new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
             && old.name().not_before.0 - new.name().not_before.0 < GAIN_SECONDS
     };

@@ -118,6 +118,7 @@ impl Draft {
             http_port: None,
             mqtt_port: None,
             single_port: None,
+            enroll_proxy_port: None,
         };
         let table = append(&mut self.document, "node");
         describe_broker(table, &broker, NodeRole::Region);

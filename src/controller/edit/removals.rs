@@ -75,8 +75,9 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("{dropped} from edge {}", edge.name));
         }
     }
-    let [before, after] =
-        [old, new].map(|plan| plan.controller().map(|node| node.shared_addresses()).unwrap_or_default());
+    let before = old.controller().map(|node| node.shared_addresses()).unwrap_or_default();
+    // An address that is no longer the preferred one keeps working.
+    let after = new.controller_addresses();
     let which = if before.len() > 1 { "certificates" } else { "all certificates" };
     for address in before.iter().filter(|address| !after.contains(address)) {
         lost.push(format!("the controller's address {address}, at which {which} renew"));

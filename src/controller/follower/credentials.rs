@@ -2,7 +2,10 @@
 //! replacement of the fabric's CAs.
 
 use glocal_client::{ConnectOptions, PemSource};
-use glocal_enroll::{Authorities, Chain, EnrollError, Waiting, replace_file, request_certificate, with_proxy};
+use glocal_core::name::HostPort;
+use glocal_enroll::{
+    Authorities, Chain, Controller, EnrollError, Waiting, replace_file, request_certificate, with_proxy,
+};
 use glocal_fabric::key_files::{read_certificates, read_roots};
 use glocal_fabric::{FileError, pki};
 use glocal_node::config::{Config, RENEWED_CERTIFICATE};
@@ -31,6 +34,22 @@ pub(super) fn running(context: &Context) -> Result<ConnectOptions, EnrollError> 
     credentials(&context.config(), &context.trust().signers())
 }
 
+/// Returns the controller at the configured address, or else at the one in the broker's certificate.
+pub(super) fn controller(config: &Config, options: &ConnectOptions) -> Result<Controller, EnrollError> {
+    config
+        .controller_address
+        .clone()
+        .map_or_else(|| Controller::of(options), |address| Controller::at(address, options))
+}
+
+/// Returns the controller at an address, which accepts only the bundle's re-signer. Other calls accept any broker whose certificate
+/// names the host, because their responses prove themselves. That is too little for a new address, or for the broker's log.
+pub(super) fn resigner_at(context: &Context, address: HostPort) -> Result<Controller, EnrollError> {
+    let resigner = context.trust().bundle().head().resigner.clone();
+    let resigner = resigner.ok_or_else(|| EnrollError::BadAnswer("the bundle names no controller".to_owned()))?;
+    Controller::expecting(Some(&resigner), address, &running(context)?)
+}
+
 /// Waits until the running broker has another certificate.
 pub(super) async fn replaced(context: &Context) {
     let mut changes = context.changes.subscribe();
@@ -50,7 +69,7 @@ pub(super) fn first_roots(config: &Config) -> Option<Roots> {
 /// Takes the controller's new roots, and renews a certificate whose CA has changed.
 pub(super) async fn follow_rekey(context: &Context) -> Result<(), EnrollError> {
     let options = running(context)?;
-    let authorities = Authorities::fetch(&options).await?;
+    let authorities = Authorities::fetch(&controller(&context.config(), &options)?, &options).await?;
     if store_successors(&context.config(), &options, &authorities)? {
         context.reloader.reload(context).await;
     }
@@ -77,7 +96,11 @@ pub(super) fn store_successors(
 }
 
 pub(super) async fn renew(context: &Context) -> Result<(), EnrollError> {
-    let chain = new_certificate(&context.config(), &running(context)?).await?;
+    renew_at(context, &controller(&context.config(), &running(context)?)?).await
+}
+
+pub(super) async fn renew_at(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
+    let chain = new_certificate(&context.config(), controller, &running(context)?).await?;
     put_into_force(context, &chain).await;
     Ok(())
 }
@@ -111,8 +134,12 @@ fn waiting(config: &Config) -> Waiting {
 
 /// Fetches and stores a certificate. One that has not begun is an error, because the broker could not start with it. It waits for
 /// [`take_waiting`].
-pub(super) async fn new_certificate(config: &Config, options: &ConnectOptions) -> Result<Chain, EnrollError> {
-    let chain = request_certificate(options).await?;
+pub(super) async fn new_certificate(
+    config: &Config,
+    controller: &Controller,
+    options: &ConnectOptions,
+) -> Result<Chain, EnrollError> {
+    let chain = request_certificate(controller, options).await?;
     let here = unix_now();
     if here < chain.name().not_before {
         let (waiting, current) = (waiting(config), Chain::of(options)?);

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use glocal_core::backoff::Backoff;
 use glocal_core::time::Time;
+use glocal_enroll::EnrollError;
 use glocal_enroll::api::{self, NodeFiles};
-use glocal_enroll::{Controller, EnrollError};
 use glocal_node::context::Context;
 use glocal_node::controller::health::{Health, Problem, Reason};
 use glocal_node::ops::problems::{self, Report};
@@ -96,7 +96,10 @@ fn subjects(health: &Health) -> Vec<(bool, Reason, Option<&str>)> {
 
 async fn send(context: &Context, health: &Health) -> Result<(), EnrollError> {
     let options = super::credentials(&context.config(), context.trust().roots())?;
-    Controller::of(&options)?.post::<serde::de::IgnoredAny>(api::HEALTH, health).await.map(drop)
+    super::credentials::controller(&context.config(), &options)?
+        .post::<serde::de::IgnoredAny>(api::HEALTH, health)
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]

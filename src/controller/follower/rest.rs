@@ -15,6 +15,8 @@ use super::{Fetched, LOOK, PAUSE_MAX};
 
 /// Longest wait for the sections of a new head before a call.
 const SECTIONS_WAIT: Duration = Duration::from_secs(3);
+/// Result of [`retry_max`] without a metered edge.
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
@@ -40,6 +42,12 @@ pub(super) fn pause_max(context: &Context) -> Duration {
     if is_cut_off && is_metered { Duration::from_millis(METERED_RETRY_MS_MAX) } else { PAUSE_MAX }
 }
 
+/// Returns the longest pause between attempts that nothing depends on yet. It is long at any broker with a metered edge.
+pub(super) fn retry_max(context: &Context) -> Duration {
+    let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
+    if is_metered { Duration::from_secs(METERED_CALL_SECONDS) } else { RETRY_MAX }
+}
+
 /// Waits until [`is_possible`] returns `wanted`.
 pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
     while is_possible(context, fetched).await != wanted {
@@ -47,10 +55,12 @@ pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
     }
 }
 
-/// Waits for a reason to call: a change of bundle, certificate or configuration, a loss of the controller, or the end of the pause.
+/// Waits for a reason to call: a change of bundle, certificate or configuration, a loss of the controller, its request for a call, or
+/// the end of the pause.
 pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut watch::Receiver<u64>) {
     tokio::select! {
         _ = changes.changed() => {}
+        () = context.controller.enrolment.wake.notified() => {}
         () = until(context, fetched, false) => {}
         () = tokio::time::sleep(Duration::from_secs(METERED_CALL_SECONDS)) => {}
     }

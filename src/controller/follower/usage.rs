@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::usage::{Day, Ending, Heading};
-use glocal_enroll::{Controller, EnrollError, api};
+use glocal_enroll::{EnrollError, api};
 use glocal_node::context::Context;
 use glocal_node::usage::Shelf;
 
@@ -81,7 +81,7 @@ async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: b
     let shelf = Shelf::own(&state_dir);
     let mut controller = || {
         let options = super::credentials(&context.config(), context.trust().roots())?;
-        Controller::of(&options).map(|controller| kept.share(context, controller))
+        super::credentials::controller(&context.config(), &options).map(|controller| kept.share(context, controller))
     };
     let own = shelf.finished(Day::default()).map_err(of_files)?;
     let from = own.first().and_then(|name| name.split('.').next()).unwrap_or("9999-12-31").to_owned();

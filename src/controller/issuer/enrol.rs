@@ -104,7 +104,7 @@ impl Issuer<'_> {
         if !is_of_tenant || leaf.node.is_some() || leaf.agent.as_ref() != Some(name) {
             return Err(Refusal::Forbidden(format!("the certificate is not that of {holder}")));
         }
-        self.renew(old, holder.place().region(), key)
+        self.renew(old, holder.place().region(), key, None)
     }
 
     fn first_use(

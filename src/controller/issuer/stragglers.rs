@@ -132,7 +132,7 @@ impl Issuer<'_> {
     }
 
     /// Returns the known leaves of agents, for each key the newest first.
-    fn leaves_of_agents(&self) -> Result<Vec<Chain>, Refusal> {
+    pub(super) fn leaves_of_agents(&self) -> Result<Vec<Chain>, Refusal> {
         let mut names = BTreeSet::new();
         for tenant in &self.plan.tenants {
             let noted = tenant.regions.iter().flat_map(|region| agents::noted(self.directory, &tenant.id, region));
@@ -150,7 +150,7 @@ impl Issuer<'_> {
         Ok(leaves)
     }
 
-    fn is_served(&self, tenant: &TenantId, place: &NodeId) -> bool {
+    pub(super) fn is_served(&self, tenant: &TenantId, place: &NodeId) -> bool {
         let planned = self.plan.tenant(tenant.as_str());
         planned.is_some_and(|tenant| tenant.has_region_cas() && tenant.regions.contains(place.region()))
     }

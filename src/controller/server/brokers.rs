@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
 use glocal_core::listener::Listener;
-use glocal_core::name::{HostPort, NodeId};
+use glocal_core::name::NodeId;
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::NodePlan;
@@ -21,6 +21,7 @@ use hyper::StatusCode;
 use super::call::{Call, Response, json, respond};
 use super::fetches::Open;
 use super::offers::Source;
+use super::questions;
 use super::queues::Queue;
 use crate::directory::reports::{self, Report};
 use crate::directory::served;
@@ -55,14 +56,19 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
         }
         changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node)) => changed,
     };
-    let Some(files) = changed.unwrap_or(Ok(None))? else {
-        let mut unchanged = Response::default();
-        *unchanged.status_mut() = StatusCode::NO_CONTENT;
-        return Ok(unchanged);
-    };
     // A request with a version comes from a broker that runs.
-    let has_run = call.parameter("version").is_none() && may_have_run(&call, node.clone()).await?;
-    Ok(json(&NodeFiles { has_run, ..files }))
+    let is_running = call.parameter("version").is_some();
+    let mut response = Response::default();
+    if let Some(files) = changed.unwrap_or(Ok(None))? {
+        let has_run = !is_running && may_have_run(&call, node.clone()).await?;
+        response = json(&NodeFiles { has_run, ..files });
+    } else {
+        *response.status_mut() = StatusCode::NO_CONTENT;
+    }
+    if is_running {
+        questions::attach(&call, &node, &mut response);
+    }
+    Ok(response)
 }
 
 async fn may_have_run(call: &Call, node: NodeId) -> Result<bool, Refusal> {
@@ -73,14 +79,16 @@ async fn may_have_run(call: &Call, node: NodeId) -> Result<bool, Refusal> {
     asked.await
 }
 
-/// Waits for files with another tag. Returns `None` instead if the broker wants to rest.
+/// Waits for files with another tag. Returns `None` instead if the broker wants to rest, or if the operator has a question for it.
 async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, Refusal> {
     let controller = &call.controller;
     let mut changes = controller.context.changes.subscribe();
+    let questions = &controller.context.controller.questions;
+    let mut asked = questions.subscribe();
     tokio::time::sleep(PAUSE).await;
     let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
     let source = || Source { plan: controller.plan(), holding: controller.context.reloader.holding() };
-    let offer_of = |source: &Source| source.offer(node, named_controller(call).as_ref(), health_to);
+    let offer_of = |source: &Source| source.offer(node, call.named_controller().as_ref(), health_to);
 
     let mut present = source();
     let mut offer = offer_of(&present)?;
@@ -109,7 +117,13 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
             }
         }
         while present.is_same(&source()) {
-            let _ = tokio::time::timeout(LOOK, changes.changed()).await;
+            if questions.waits_for(node) {
+                return Ok(None);
+            }
+            tokio::select! {
+                _ = tokio::time::timeout(LOOK, changes.changed()) => {}
+                _ = asked.changed() => {}
+            }
         }
         present = source();
         offer = offer_of(&present)?;
@@ -196,10 +210,5 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
 /// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no other port.
 fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
     let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
-    call.parameter("via") == Some("proxy") || (has_single_port && named_controller(call) == plan.controller_address())
-}
-
-/// Returns the controller's address in the caller's certificate.
-fn named_controller(call: &Call) -> Option<HostPort> {
-    glocal_pki::controller::of(call.peer.chain.first()?)
+    call.parameter("via") == Some("proxy") || (has_single_port && call.named_controller() == plan.controller_address())
 }

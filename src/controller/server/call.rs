@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use glocal_core::access::bundle::Connection;
 use glocal_core::deny::Deny;
-use glocal_core::name::NodeId;
+use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::Secret;
 use glocal_node::net::HeadError;
 use glocal_node::trust::{Usage, unix_now};
@@ -81,6 +81,18 @@ impl Call {
         }
     }
 
+    /// Returns the controller's address in the caller's certificate.
+    pub(super) fn named_controller(&self) -> Option<HostPort> {
+        glocal_pki::controller::of(self.peer.chain.first()?)
+    }
+
+    /// Returns the address that the caller has dialled, according to its `Host`.
+    pub(super) fn dialled(&self) -> Option<HostPort> {
+        const HTTPS_PORT: u16 = 443;
+        let host = self.request.headers().get(header::HOST)?.to_str().ok()?;
+        HostPort::parse(host).or_else(|_| HostPort::new(host, HTTPS_PORT)).ok()
+    }
+
     /// Returns the value of a parameter in the query.
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
         self.request.uri().query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
@@ -113,6 +125,13 @@ pub(super) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Res
     let mut response = Response::new(Full::new(body.into()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
+}
+
+/// Adds a header, unless its value has characters that a header cannot carry.
+pub(super) fn add_header(response: &mut Response, name: &'static str, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
 }
 
 /// Returns a successful answer with a JSON document.

@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use glocal_core::name::Label;
 use glocal_core::time::Time;
-use glocal_enroll::est;
+use glocal_enroll::{api, est};
 use glocal_fabric::pki::PublicKey;
 use glocal_fabric::plan::label_name;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use rustls_pki_types::CertificateDer;
 
-use super::call::{Call, Response, json, respond};
+use super::call::{Call, Response, add_header, json, respond};
 use super::queues::Queue;
 use crate::issuer::{Issuer, Refusal};
 use crate::limits::ENROLL_REQUEST_BYTES_MAX;
@@ -56,6 +56,8 @@ fn unknown_route() -> Refusal {
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
     let renewed = operation.strip_prefix(est::RENEW).and_then(|rest| rest.strip_prefix('/'));
+    let named = call.named_controller().filter(|_| operation == est::CA_CERTIFICATES);
+    let moved_to = named.and_then(|named| call.controller.plan().moved_controller_address(&named));
     let certificates = match (call.request.method().clone(), operation) {
         (Method::POST, _) if chosen.is_some() => enrol(call, Some(region), chosen).await?,
         (Method::POST, _) if renewed.is_some() => renew_for(call, renewed.unwrap_or_default()).await?,
@@ -66,7 +68,11 @@ async fn of_region(call: Call, region: Label, operation: &str) -> Result<Respons
         (Method::POST, est::RENEW) => renew(call, Some(region)).await?,
         _ => return Err(unknown_route()),
     };
-    Ok(respond(est::CERTIFICATES_TYPE, est::encode_certificates(&certificates)))
+    let mut response = respond(est::CERTIFICATES_TYPE, est::encode_certificates(&certificates));
+    if let Some(address) = moved_to {
+        add_header(&mut response, api::MOVED_HEADER, &address.to_string());
+    }
+    Ok(response)
 }
 
 /// Answers as RFC 7030 requires: with all CAs (section 4.1.3), or with the issued certificate alone (section 4.2.3).
@@ -131,7 +137,7 @@ async fn enrol(
     Ok(chain.certificates())
 }
 
-fn region_of(purpose: &glocal_enroll::api::Purpose) -> Result<Label, Refusal> {
+fn region_of(purpose: &api::Purpose) -> Result<Label, Refusal> {
     Ok(crate::names::holder_of(purpose)?.place().region().clone())
 }
 
@@ -145,8 +151,9 @@ async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     let region = region.ok_or_else(|| Refusal::Forbidden("the certificate names no region".to_owned()))?;
     call.controller.require_settled()?;
     let roots = call.parameter("roots").map(str::to_owned);
+    let dialled = call.dialled();
     let renewed = call.controller.decide_in(call.queue_of_renewal(), move |issuer| {
-        let (holder, chain) = issuer.renew(&old, &region, &key)?;
+        let (holder, chain) = issuer.renew(&old, &region, &key, dialled.as_ref())?;
         issuer.note_follower(chain.leaf(), roots.as_deref());
         Ok((holder, chain))
     });

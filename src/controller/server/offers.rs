@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_core::access::bundle::Holding;
+use glocal_core::listener::Listener;
 use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::api::NodeFiles;
 use glocal_fabric::Plan;
@@ -51,6 +52,8 @@ impl Source {
             return Ok(None);
         }
         let node = plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
+        let moved_to = named.and_then(|named| plan.moved_controller_address(named));
+        let has_proxy = node.ports.get(Listener::EnrollProxy).is_some();
         let mut files = NodeFiles {
             tag: String::new(),
             bundle: String::new(),
@@ -59,6 +62,8 @@ impl Source {
             addresses: addresses_of(plan, id),
             tunnels: tunnels_of(plan, id, named),
             hosts: node.hosts.clone(),
+            proxy_targets: if has_proxy { proxy_targets(plan, moved_to.as_ref()) } else { Vec::new() },
+            moved_to: moved_to.map(|address| address.to_string()),
             away_days: plan.away.map(Away::days),
             has_run: false,
             health_to,
@@ -80,6 +85,13 @@ impl Source {
         }
         envelope.encode().map_err(|error| Refusal::NotReady(error.to_string()))
     }
+}
+
+/// Returns the addresses that devices may ask a broker's proxy for. The proxy leads each to the controller, so a device would take
+/// even a mistyped one for proved. Therefore an address is left out while the broker itself has not reached it.
+fn proxy_targets(plan: &Plan, unproved: Option<&HostPort>) -> Vec<String> {
+    let proved = plan.controller_addresses().into_iter().filter(|address| Some(address) != unproved);
+    proved.map(|address| address.to_string()).collect()
 }
 
 impl Offer {

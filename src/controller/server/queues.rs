@@ -35,6 +35,8 @@ pub(super) enum Queue {
     Usage(NodeId),
     /// Reports of a broker about its problems.
     Health(NodeId),
+    /// Answers of a broker to the operator's questions.
+    Answers(NodeId),
     /// Bundles that a broker gives back.
     Returns(NodeId),
     /// Open requests of one administrator, each until its answer is read.

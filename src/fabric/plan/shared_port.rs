@@ -1,6 +1,8 @@
 //! Chooses the addresses of a broker's *shared* TCP ports, which serve tunnels between brokers, native sessions and enrolment together:
 //! `single_port`, and the controller's `enroll_port`.
 
+use std::collections::BTreeSet;
+
 use glocal_core::listener::Listener;
 use glocal_core::name::HostPort;
 
@@ -45,10 +47,29 @@ impl Plan {
         self.controller()?.shared_address()
     }
 
-    /// Returns the address of the controller in the renewal of a certificate that names `old`. It keeps the port if it can, because
+    /// Returns the present address of the controller for a certificate that names `old`. It keeps the port if it can, because
     /// the machine's firewall may allow no other.
     pub fn renewed_controller_address(&self, old: Option<&HostPort>) -> Option<HostPort> {
         self.controller()?.shared_address_like(old)
+    }
+
+    /// Returns the present address of the controller, if a certificate names another one.
+    pub fn moved_controller_address(&self, named: &HostPort) -> Option<HostPort> {
+        self.renewed_controller_address(Some(named)).filter(|present| present != named)
+    }
+
+    /// Returns true if the controller's certificate names the host of an address.
+    pub fn has_controller_host(&self, address: &HostPort) -> bool {
+        self.controller().is_some_and(|node| node.hosts.iter().any(|host| host.eq_ignore_ascii_case(address.host())))
+    }
+
+    /// Returns every address under which the controller may be known: each of its hosts with each of its shared ports.
+    pub fn controller_addresses(&self) -> Vec<HostPort> {
+        let Some(node) = self.controller() else { return Vec::new() };
+        let forwarded = node.shared_addresses().into_iter().map(|address| address.port());
+        let own = SHARED.into_iter().filter_map(|listener| node.ports.get(listener));
+        let ports: BTreeSet<u16> = forwarded.chain(own).collect();
+        node.hosts.iter().flat_map(|host| ports.iter().filter_map(|port| HostPort::new(host, *port).ok())).collect()
     }
 
     /// Returns the address of an edge's tunnel. An edge with a UDP `address` has none, because the operator has chosen its way.

@@ -41,7 +41,7 @@ async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
     // Many HTTP clients name no protocol. Both services refuse all else with the proper alert.
     let otherwise = if is_controller { &arrivals.enrolments } else { &arrivals.sessions };
     let sorted = async {
-        let (stream, queue) = hello::peek(stream, || place.on_data(), queue_of).await?;
+        let (stream, queue) = hello::peek(stream, || place.on_data(), |hello| hello.alpn()?.find_map(queue_of)).await?;
         let sent = queue.unwrap_or(otherwise).sender.send((stream, place.remote())).await;
         sent.map_err(|_| std::io::Error::other("the broker is shutting down"))
     };

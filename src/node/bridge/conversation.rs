@@ -16,7 +16,7 @@ use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
 use glocal_engine::shared::link_state;
-use glocal_wire::control::{BridgeError, Control, PathProbeAck};
+use glocal_wire::control::{BridgeError, Control, FEATURE_WAKE, PathProbeAck, Ping};
 use tokio::sync::mpsc;
 
 use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK_MS, due};
@@ -71,6 +71,13 @@ impl Conversation<'_> {
         ended
     }
 
+    fn peer_is_controller(&self) -> bool {
+        let trust = self.context.trust();
+        let has_controller =
+            trust.identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf)).is_some();
+        has_controller && trust.bundle().head().resigner.as_ref() == Some(self.status.edge().peer())
+    }
+
     /// Does all work that may have to wait for the control task or for the reloader.
     async fn converse(
         &self,
@@ -95,6 +102,7 @@ impl Conversation<'_> {
                         context.control.apply(vec![ready]).await;
                         follower.peer_is_ready();
                     }
+                    Control::Ping(_) if self.peer_is_controller() => context.controller.enrolment.wake.notify_one(),
                     other => if let Some(other) = follower.on_frame(other, writer).await? {
                         link_state.take(context, other).await?;
                     },
@@ -103,6 +111,9 @@ impl Conversation<'_> {
                     if let Some(next) = follower.next() {
                         writer.send(&next).await?;
                     }
+                }
+                () = status.wake_peer.notified(), if features & FEATURE_WAKE != 0 => {
+                    writer.send(&Ping { token: 0 }.into()).await?;
                 }
                 () = follower.woken() => follower.follow_tenants().await,
                 () = due(&mut changes, &mut recheck) => {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use glocal_client::dial::Proxy;
 use glocal_core::access::sink::Sink;
 use glocal_core::listener::{Listener, Ports, Transport};
-use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
+use glocal_core::name::{HostPort, Label, NameError, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
 use glocal_settings::{Findings, join};
 
@@ -329,6 +329,9 @@ impl Rules<'_> {
 
     /// Checks that a controller has its port, its directory and a key for bundles.
     fn controller(&mut self) {
+        if let Some(Err(_)) = controller_address(self.table) {
+            self.report("controller_address", "is not <host>:<port>, such as hq.example:32020");
+        }
         let is_given = |key| self.table.given(key).is_some();
         if !is_given("enroll_port") {
             if is_given("fabric_dir") {
@@ -406,6 +409,9 @@ fn assemble(
         proxy,
         listen_address,
         ports,
+        enroll_proxy_daily_bytes: table.get("enroll_proxy_daily_bytes")?,
+        controller_address: controller_address(table).and_then(Result::ok),
+        remote_status: table.get("remote_status")?,
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
         mqtt_tls12: table.get("mqtt_tls12")?,
         mqtt_tls12_without_ems: table.get("mqtt_tls12_without_ems")?,
@@ -449,6 +455,10 @@ fn assemble(
         fetched_addresses: std::collections::BTreeMap::new(),
         fetched_tunnels: std::collections::BTreeMap::new(),
     })
+}
+
+fn controller_address(table: &Table) -> Option<Result<HostPort, NameError>> {
+    table.get::<String>("controller_address").map(|text| HostPort::parse(&text))
 }
 
 fn stream_store(table: &Table) -> Option<StreamStore> {

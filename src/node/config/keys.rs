@@ -24,6 +24,10 @@ const BUSY_POLL_US_MAX: u64 = 1_000;
 const NATS_TLS_FIRST_MS_MAX: u64 = 1_500;
 /// Highest value of `mqtt_record_bytes`: the limit of TLS.
 const MQTT_RECORD_BYTES_MAX: usize = 16 * 1024;
+/// Lowest value of `enroll_proxy_daily_bytes`. A quarter of it is enough for a join and a few renewals.
+const ENROLL_PROXY_DAILY_BYTES_MIN: u64 = 1024 * 1024;
+/// Highest value of `enroll_proxy_daily_bytes`.
+const ENROLL_PROXY_DAILY_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 
 /// Variables that begin with `GLOCAL_` but are not configuration keys, with their descriptions.
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[
@@ -255,6 +259,32 @@ pub const KEYS: &[Key] = &[
          controller, enrolment.",
     )
     .absent("only a controller takes tunnels, on `enroll_port`"),
+    Key::port(
+        Listener::EnrollProxy,
+        "TCP port of an HTTP proxy that leads only to the controller's enrolment. \
+         [Devices that reach only this broker](../operate/remote-sites.md#devices-join-and-renew-through-their-site) join and \
+         renew through it.",
+    ),
+    Key::new(
+        "enroll_proxy_daily_bytes",
+        Kind::Size { min: ENROLL_PROXY_DAILY_BYTES_MIN, max: ENROLL_PROXY_DAILY_BYTES_MAX },
+        Presence::Default("64MiB"),
+        "Bytes that `enroll_proxy_port` passes in 24 hours, in both directions together. One address may use a quarter.",
+    ),
+    Key::new(
+        "controller_address",
+        Kind::Text,
+        Presence::Absent("the address in the broker's certificate"),
+        "`host:port` at which this broker calls its controller. Set it on a broker that has \
+         [missed a move of the hub](../operate/remote-sites.md#move-the-hub), and remove it afterwards.",
+    ),
+    Key::new(
+        "remote_status",
+        Kind::Bool,
+        FALSE,
+        "If true, the controller's operator may [read this broker's status, edges, routes and log](../operate/remote-sites.md#read-a-sites-status-and-log). \
+         They name the clients of all its tenants. The broker logs each request.",
+    ),
     Key::new(
         "proxy",
         Kind::Proxy,

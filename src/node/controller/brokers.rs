@@ -163,6 +163,14 @@ impl Brokers {
         known.skew = None;
     }
 
+    /// Returns the state of one broker. If it rests, the result also has the seconds until its next call.
+    pub(crate) fn find(&self, node: &NodeId, now: Time) -> Option<(BrokerStatus, Option<u64>)> {
+        let all = self.0.lock();
+        let known = all.get(node)?;
+        let rested_s = known.reached.and(known.called).map(|called| now.micros_since(called) / 1_000_000);
+        Some((known.status(node, now), rested_s.map(|rested_s| METERED_CALL_SECONDS.saturating_sub(rested_s))))
+    }
+
     /// Returns all brokers, by name.
     pub fn list(&self, now: Time) -> Vec<BrokerStatus> {
         self.0.lock().iter().map(|(node, known)| known.status(node, now)).collect()

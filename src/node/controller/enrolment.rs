@@ -11,6 +11,7 @@ use glocal_core::count::Counter;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::clock::ClockComparison;
 
@@ -48,6 +49,8 @@ pub struct Enrolment {
     is_settling: AtomicBool,
     /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
     pub health_to: AtomicU64,
+    /// Notified when this broker's controller asks for a call, over their bridge.
+    pub wake: Notify,
     /// Difference between this broker's clock and its controller's.
     pub clock: ClockComparison,
     /// Version of the last bundle that has revoked a whole region, once the usage of the revoked clients is saved; or 0.

@@ -157,6 +157,8 @@ pub struct EdgeStatus {
     pub(crate) peer_failed_at: Mutex<Option<Time>>,
     /// Number of the dialler that was started last. Earlier ones end.
     pub(crate) dialler: AtomicU64,
+    /// Notified at the controller when the peer should call it.
+    pub(crate) wake_peer: tokio::sync::Notify,
     /// Attempts to dial.
     pub dials: Counter,
     /// Bridges that came up.
@@ -293,6 +295,7 @@ impl EdgeStatuses {
             blocked: Mutex::default(),
             peer_failed_at: Mutex::default(),
             dialler: AtomicU64::default(),
+            wake_peer: tokio::sync::Notify::new(),
             dials: Counter::default(),
             ups: Counter::default(),
             silences: Counter::default(),

@@ -1,11 +1,11 @@
-//! Peeks at a TLS ClientHello to find its ALPN protocols, without consuming it.
+//! Peeks at a TLS ClientHello to find its ALPN protocols and its server name, without consuming it.
 //!
 //! The bytes stay in the kernel. So a slow hello holds no buffer here, and any thread can begin the handshake afterwards.
 
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 
-use rustls::server::Acceptor;
+use rustls::server::{Acceptor, ClientHello};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -14,7 +14,7 @@ use crate::limits::HELLO_BYTES_MAX;
 /// Maximum number of pieces in which a hello may arrive. Each piece costs a copy of all earlier ones.
 const HELLO_PIECES_MAX: usize = 64;
 
-/// Returns the stream, and the first protocol in the client's list that `choose` knows. A hello that is malformed or too large has
+/// Returns the stream, and the result of `choose` for its hello. A hello that is malformed or too large has
 /// none. `on_data` is called when a piece has arrived.
 ///
 /// # Errors
@@ -22,7 +22,7 @@ const HELLO_PIECES_MAX: usize = 64;
 pub(crate) async fn peek<T>(
     stream: tokio::net::TcpStream,
     on_data: impl Fn(),
-    choose: impl Fn(&[u8]) -> Option<T>,
+    choose: impl Fn(&ClientHello<'_>) -> Option<T>,
 ) -> io::Result<(TcpStream, Option<T>)> {
     #[expect(deprecated, reason = "the stream owns its descriptor and never replaces it; the successor is unsafe")]
     let stream = AsyncFd::with_interest(stream.into_std()?, Interest::READABLE)?;
@@ -44,13 +44,13 @@ pub(crate) async fn peek<T>(
 }
 
 /// Fails with `WouldBlock` if more bytes are needed.
-fn chosen<T>(bytes: &[u8], choose: impl Fn(&[u8]) -> Option<T>) -> io::Result<Option<T>> {
+fn chosen<T>(bytes: &[u8], choose: impl Fn(&ClientHello<'_>) -> Option<T>) -> io::Result<Option<T>> {
     let mut acceptor = Acceptor::default();
     let mut rest = bytes;
     while !rest.is_empty() {
         acceptor.read_tls(&mut rest)?;
         match acceptor.accept() {
-            Ok(Some(accepted)) => return Ok(accepted.client_hello().alpn().and_then(|mut all| all.find_map(choose))),
+            Ok(Some(accepted)) => return Ok(choose(&accepted.client_hello())),
             Ok(None) => {}
             Err(_malformed) => return Ok(None),
         }
@@ -79,8 +79,8 @@ mod tests {
         bytes
     }
 
-    fn number(name: &[u8]) -> Option<u8> {
-        std::str::from_utf8(name).ok()?.parse().ok()
+    fn number(hello: &ClientHello<'_>) -> Option<u8> {
+        hello.alpn()?.find_map(|name| std::str::from_utf8(name).ok()?.parse().ok())
     }
 
     /// Sends each piece after the last one was seen, and then ends the connection.

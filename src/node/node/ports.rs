@@ -8,7 +8,7 @@ use std::sync::Arc;
 use glocal_core::listener::{Listener, Transport};
 use tokio::net::TcpListener;
 
-use crate::accept::single_port;
+use crate::accept::{enroll_proxy, single_port};
 use crate::bridge;
 use crate::config::Config;
 use crate::context::Context;
@@ -83,6 +83,7 @@ impl OpenPorts {
             http: tcp(Listener::Http),
             mqtt: tcp(Listener::Mqtt),
             single: tcp(Listener::Single),
+            enroll_proxy: tcp(Listener::EnrollProxy),
             bridge: self.bridges.local_addr().unwrap_or(config.address(Listener::Bridge)),
             ops: self.ops_address(),
             socket,
@@ -111,6 +112,9 @@ impl OpenPorts {
                 (Listener::Mqtt, Some(socket)) => mqtt::start(context, socket, &handshakes)?,
                 (Listener::Single, Some(socket)) => {
                     context.tasks.spawn(single_port::serve(context.clone(), socket));
+                }
+                (Listener::EnrollProxy, Some(socket)) => {
+                    context.tasks.spawn(enroll_proxy::serve(context.clone(), socket));
                 }
                 // The controller serves its own port.
                 (Listener::Enroll, _) | (_, None) => {}

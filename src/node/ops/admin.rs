@@ -3,6 +3,8 @@
 //!
 //! Each user that can open the socket is an operator, but policy still checks every request.
 
+pub mod consent;
+mod remote;
 mod streams;
 
 use std::os::unix::fs::PermissionsExt;
@@ -19,8 +21,8 @@ use tokio::sync::Semaphore;
 
 use crate::context::Context;
 use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
-use crate::ops::protocol::{Refusal, Request, encode};
-use crate::ops::{inquiry, page, reports};
+use crate::ops::protocol::{Log, Refusal, Request, encode};
+use crate::ops::{inquiry, page, reports, telemetry};
 use crate::os::socket;
 
 /// Time limit for receiving a request, and for answering one that is not about streams.
@@ -91,6 +93,14 @@ async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<
         }
         Request::Edges(tenant) => encode(&reports::edges(context, &permit(context, tenant.as_deref())?).await),
         Request::Routes(tenant) => encode(&reports::routes(context, &permit(context, tenant.as_deref())?).await),
+        Request::Log(count) => {
+            permit(context, None)?;
+            encode(&Log { node: context.shared.node.to_string(), lines: telemetry::last_lines(count) })
+        }
+        Request::Remote(question) => {
+            permit(context, None)?;
+            encode(&remote::ask(context, &question).await?)
+        }
         Request::Page => encode(&page::invite(context, &permit(context, None)?)?),
         Request::Reload => {
             permit(context, None)?;

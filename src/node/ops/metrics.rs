@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use glocal_core::count::{ClassCounters, Drop as DropReason};
 use glocal_core::deny::{Access, Deny};
+use glocal_core::listener::Listener;
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_engine::shared::link::EdgeLanes;
@@ -20,6 +21,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::context::Context;
+use crate::controller::enroll_proxy::Outcome;
 use crate::controller::health::Reason;
 use crate::edges::attach::AttachRefusal;
 use crate::edges::status::{EdgeStatus, Failure};
@@ -291,6 +293,13 @@ impl NodeCollector {
         let enrolment = &self.context.controller.enrolment;
         let warnings = enrolment.warnings().len() as u64;
         gauges(e, "enrolment_warnings", "Problems of the controller, or of the contact to it", one(warnings))?;
+        if self.context.config().ports.get(Listener::EnrollProxy).is_some() {
+            let proxy = &self.context.controller.enroll_proxy;
+            let sample = |outcome: &Outcome| (vec![("result", outcome.code().to_owned())], proxy.counted(*outcome));
+            let outcomes = Outcome::ALL.iter().map(sample).collect();
+            counters(e, "enroll_proxy_connections", "Connections to enroll_proxy_port, by result", outcomes)?;
+            counters(e, "enroll_proxy_bytes", "Bytes that enroll_proxy_port has passed", one(proxy.bytes.value()))?;
+        }
         if self.context.config().controller.is_none() {
             return Ok(());
         }

@@ -10,6 +10,7 @@
 pub mod backup;
 pub mod edges;
 pub mod problems;
+pub mod remote;
 mod request;
 pub mod routes;
 pub mod status;
@@ -46,6 +47,12 @@ pub enum RefusalCode {
     Role,
     /// The broker has not started yet. The text says what it waits for.
     Waiting,
+    /// The broker's configuration does not let the controller's operator read its reports.
+    NoConsent,
+    /// The broker runs a release that does not answer the controller's questions.
+    TooOld,
+    /// The broker does not call the controller, or has not answered in time.
+    Unreachable,
     /// A reason of a later release.
     #[serde(other)]
     Other,
@@ -61,6 +68,15 @@ impl From<String> for Refusal {
     fn from(error: String) -> Self {
         Self { error, code: None }
     }
+}
+
+/// Answer to [`Request::Log`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Log {
+    /// Name of the broker.
+    pub node: String,
+    /// The last lines of its log since its start, the oldest first.
+    pub lines: Vec<String>,
 }
 
 /// Answer to [`Request::Page`].

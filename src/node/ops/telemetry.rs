@@ -4,6 +4,7 @@
 //! lost and counted. No task of the broker ever waits for the log.
 
 pub mod journal;
+mod recent;
 mod rotation;
 
 use std::io::{self, Write};
@@ -12,9 +13,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
+use self::recent::Recent;
 use crate::config::{Config, LogFormat};
 
 /// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than 500 bytes.
@@ -27,6 +30,7 @@ const LOG_DRAIN_MS_MAX: u64 = 5_000;
 /// Queue of log lines. It is never dropped, because its guard would wait for a reader that is gone, and report this on
 /// standard output.
 static QUEUE: OnceLock<(NonBlocking, WorkerGuard)> = OnceLock::new();
+static RECENT: Mutex<Recent> = Mutex::new(Recent::EMPTY);
 /// Number of writes, and number of those that failed.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 static FAILED: AtomicU64 = AtomicU64::new(0);
@@ -43,6 +47,7 @@ struct Output {
 
 impl Output {
     fn write_line(&self, line: &[u8]) -> io::Result<()> {
+        RECENT.lock().add(line);
         if let Some(file) = &self.file {
             // After a failure the line goes to the present file, and the next line tries again.
             let _ = rotation::rotate_standard_error(file);
@@ -90,6 +95,11 @@ pub fn start(config: &Config, file: Option<PathBuf>) {
         let text = panic.to_string().replace('\n', " ");
         tracing::error!(thread = std::thread::current().name(), "{text}");
     }));
+}
+
+/// Returns at most `count` of the last lines of the log.
+pub(crate) fn last_lines(count: usize) -> Vec<String> {
+    RECENT.lock().last(count)
 }
 
 /// Returns the number of log lines that were lost because they were not read in time.

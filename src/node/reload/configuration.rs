@@ -243,6 +243,9 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["mqtt_tls12_without_ems"], |old, new| old.mqtt_tls12_without_ems != new.mqtt_tls12_without_ems),
     Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
     Compared(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
+    Compared(&["enroll_proxy_daily_bytes"], |old, new| old.enroll_proxy_daily_bytes != new.enroll_proxy_daily_bytes),
+    Compared(&["controller_address"], |old, new| old.controller_address != new.controller_address),
+    Compared(&["remote_status"], |old, new| old.remote_status != new.remote_status),
 ];
 
 /// Returns the names of all configuration keys that can change on a running node.

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::drain::Drain;
 use super::{Common, confirm};
 use crate::control::{Control, advised};
-use crate::fabric::caution::{warn_of_backlogs, warn_of_single_port};
+use crate::fabric::caution::{warn_of_backlogs, warn_of_dependants, warn_of_single_port};
 use crate::failure::with_hint;
 use crate::input::{self, is_interactive};
 use crate::output::{self, complain, note};
@@ -119,6 +119,7 @@ fn caution(control: &Control, new: &Plan, above: &Above, lost: &[String], is_con
     }
     let old = control.directory.applied()?;
     warn_of_backlogs(control, &old, new);
+    warn_of_dependants(control, &old, new)?;
     // A script may change the configuration after the plan, so only a terminal asks about the port.
     let asks_about_port = warn_of_single_port(control, &old, new) && is_interactive();
     if (!lost.is_empty() || missed.is_some() || asks_about_port) && !is_confirmed {

@@ -56,6 +56,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["http_port", NUMBER, "no listener", "TCP port of [HTTP clients](../develop/http.md)."],
         ["mqtt_port", NUMBER, "no listener", "TCP port of [MQTT clients](../develop/mqtt.md), which expect 8883."],
         ["single_port", NUMBER, "no listener", "[One TCP port](../operate/firewalls.md#one-port) for tunnels, native clients and, on the controller, enrolment. New tokens name it."],
+        ["enroll_proxy_port", NUMBER, "no listener",
+         "TCP port through which [devices join and renew](../operate/remote-sites.md#devices-join-and-renew-through-their-site) if they reach only this broker."],
         ["enroll_port", NUMBER, "no controller",
          "TCP port on which the controller, which must be the `resigner`, [enrols brokers and clients](../start/join.md). `glocal init` and `glocal fabric adopt` set it."],
         ["enroll_address", "`<host>:<port>`", "the first host, and the port",

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use glocal_engine::inquiry::Question;
 
+use super::remote::{Query, Remote};
 use super::{Refusal, RefusalCode, streams};
 
 /// Stands for all tenants in the line of an inquiry.
@@ -21,6 +22,10 @@ pub enum Request {
     Edges(Option<String>),
     /// `routes [tenant]`. The answer is a [`super::routes::Routes`].
     Routes(Option<String>),
+    /// `log <lines>`. The answer is a [`super::Log`].
+    Log(usize),
+    /// `remote <JSON>`, at the controller. The answer is a [`super::remote::Progress`].
+    Remote(Remote),
     /// `page`. The answer is an [`super::Invitation`].
     Page,
     /// `reload`. The answer is a [`super::ReloadReport`].
@@ -31,6 +36,17 @@ pub enum Request {
     Stream(streams::Command),
 }
 
+impl From<Query> for Request {
+    fn from(query: Query) -> Self {
+        match query {
+            Query::Status(tenant) => Self::Status(tenant),
+            Query::Edges(tenant) => Self::Edges(tenant),
+            Query::Routes(tenant) => Self::Routes(tenant),
+            Query::Log(lines) => Self::Log(lines),
+        }
+    }
+}
+
 impl FromStr for Request {
     type Err = Refusal;
 
@@ -38,6 +54,12 @@ impl FromStr for Request {
         let unknown = |text: String| Refusal::new(RefusalCode::UnknownRequest, text);
         if let Some(json) = line.strip_prefix("stream ") {
             return serde_json::from_str(json).map(Self::Stream).map_err(|error| unknown(error.to_string()));
+        }
+        if let Some(json) = line.strip_prefix("remote ") {
+            return serde_json::from_str(json).map(Self::Remote).map_err(|error| unknown(error.to_string()));
+        }
+        if let Some(lines) = line.strip_prefix("log ").and_then(|lines| lines.trim().parse().ok()) {
+            return Ok(Self::Log(lines));
         }
         if let Some(rest) = line.strip_prefix("ask ") {
             let (tenant, json) = rest.split_once(' ').unwrap_or_default();
@@ -68,6 +90,8 @@ impl fmt::Display for Request {
             Self::Status(tenant) => report("status", tenant),
             Self::Edges(tenant) => report("edges", tenant),
             Self::Routes(tenant) => report("routes", tenant),
+            Self::Log(lines) => write!(f, "log {lines}"),
+            Self::Remote(remote) => write!(f, "remote {}", serde_json::to_string(remote).map_err(|_| fmt::Error)?),
             Self::Page => f.write_str("page"),
             Self::Reload => f.write_str("reload"),
             Self::Ask(tenant, question) => {

@@ -43,6 +43,7 @@ fn each_request_has_one_line() {
         ("edges acme", Request::Edges(acme())),
         ("routes", Request::Routes(None)),
         ("routes acme", Request::Routes(acme())),
+        ("log 50", Request::Log(50)),
         ("page", Request::Page),
         ("reload", Request::Reload),
         (r#"ask acme {"ask":"brokers"}"#, Request::Ask(acme(), Question::Brokers)),

@@ -1,0 +1,68 @@
+//! Follows the controller to a new address. The broker renews its certificate there, which proves that the address works from here.
+//! Until then, its calls and its edges to the controller keep the previous address, so a mistyped one strands nobody.
+
+use glocal_core::backoff::Backoff;
+use glocal_core::name::HostPort;
+use glocal_enroll::EnrollError;
+use glocal_enroll::api::NodeFiles;
+use glocal_node::context::Context;
+use tokio::sync::watch;
+
+use super::{LOOK, credentials, rest};
+
+/// The controller's new address, while the broker's certificate names another one.
+pub(super) type Move = watch::Sender<Option<HostPort>>;
+
+/// Notes the move that a response announces, and puts the present addresses back into it for the edges to the controller.
+pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
+    let moved_to = files.moved_to.as_deref().and_then(|address| HostPort::parse(address).ok());
+    let config = context.config();
+    // A broker that has missed a move calls at a configured address. Its edges have only the lost one.
+    if moved_to.is_some() && config.controller_address.is_none() {
+        let trust = context.trust();
+        let controller = trust.bundle().head().resigner.as_ref();
+        for edge in config.edges.iter().filter(|edge| Some(&edge.peer) == controller) {
+            let keep = |present: Option<&HostPort>, new: Option<&mut String>| {
+                if let Some((present, new)) = present.zip(new) {
+                    *new = present.to_string();
+                }
+            };
+            keep(config.fetched_addresses.get(&edge.name), files.addresses.get_mut(edge.name.as_str()));
+            keep(config.fetched_tunnels.get(&edge.name), files.tunnels.get_mut(edge.name.as_str()));
+        }
+    }
+    pending.send_if_modified(|known| std::mem::replace(known, moved_to.clone()) != moved_to);
+}
+
+/// Renews at each new address until that succeeds, or until the controller names another one.
+pub(super) async fn keep_following(context: &Context, pending: &Move) {
+    let mut moves = pending.subscribe();
+    let mut pause = LOOK;
+    loop {
+        let address = moves.borrow_and_update().clone();
+        let failure = match address {
+            Some(address) => follow(context, address).await.err(),
+            None => None,
+        };
+        let has_failed = failure.is_some();
+        let warning = failure.map(|error| format!("this broker keeps the controller's earlier address: {error}"));
+        context.controller.enrolment.set_warning("move", warning);
+        pause = tokio::select! {
+            _ = moves.changed() => LOOK,
+            () = tokio::time::sleep(pause), if has_failed => Backoff { first: LOOK, longest: rest::retry_max(context) }.after(pause),
+        };
+    }
+}
+
+async fn follow(context: &Context, address: HostPort) -> Result<(), EnrollError> {
+    let controller = credentials::resigner_at(context, address)?;
+    credentials::renew_at(context, &controller).await?;
+    tracing::info!(address = %controller.address(), "this broker has followed its controller to a new address");
+    Ok(())
+}
+
+/// Returns a warning if `controller_address` has done its job. It would keep the broker from following the next move.
+pub(super) fn setting_warning(context: &Context, named: Option<HostPort>) -> Option<String> {
+    let address = context.config().controller_address.clone().filter(|address| Some(address) == named.as_ref())?;
+    Some(format!("this broker's certificate names {address} now, so remove controller_address from its configuration"))
+}

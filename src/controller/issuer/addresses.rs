@@ -1,0 +1,101 @@
+//! Decides which address of the controller a renewed certificate names, and lists the holders that still name an earlier one.
+//!
+//! A certificate gets a new address only in a renewal that did not come through the old one. The holder has then proved that it reaches
+//! the controller without the old address, so a mistyped host or port strands nobody.
+
+use std::collections::BTreeSet;
+
+use glocal_core::name::HostPort;
+use glocal_enroll::Chain;
+use glocal_fabric::apply::shown_certificate;
+use glocal_fabric::key_files::read_certificates;
+use glocal_fabric::plan::loopback;
+
+use super::retired::place_of;
+use super::{Issuer, Refusal};
+use crate::directory::reports;
+use crate::limits::RENEWAL_GRACE_SECONDS;
+
+/// A broker or client, with the controller's address in its certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dependant {
+    /// False for a broker.
+    pub is_agent: bool,
+    /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of a client.
+    pub name: String,
+    /// Address at which it renews.
+    pub address: HostPort,
+}
+
+impl Issuer<'_> {
+    /// Returns the address for the renewal of a certificate that names `named`.
+    pub(super) fn address_of_renewal(&self, named: Option<HostPort>, dialled: Option<&HostPort>) -> Option<HostPort> {
+        let is_dialled = |named: &HostPort| {
+            dialled.is_some_and(|at| at.port() == named.port() && at.host().eq_ignore_ascii_case(named.host()))
+        };
+        let present = self.plan.renewed_controller_address(named.as_ref());
+        named.filter(|named| is_dialled(named) && self.plan.has_controller_host(named)).or(present)
+    }
+
+    /// Returns the holders that name another address than the controller's present one, brokers first. It reads every client's file.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn left_behind(&self) -> Result<Vec<Dependant>, Refusal> {
+        let is_behind = |named: &HostPort| {
+            let Some(present) = self.plan.moved_controller_address(named) else { return false };
+            // A client on the hub's own machine needs none of its addresses in the network.
+            let is_local = loopback(named.host()).is_some() && loopback(present.host()).is_none();
+            !(is_local && self.plan.has_controller_host(named))
+        };
+        self.dependants(is_behind)
+    }
+
+    /// Returns the holders that can still renew, and for whose address `is_wanted` returns true. Brokers come first.
+    ///
+    /// # Errors
+    /// [`Refusal::File`].
+    pub fn dependants(&self, is_wanted: impl Fn(&HostPort) -> bool) -> Result<Vec<Dependant>, Refusal> {
+        let address_in = |leaf: &Chain| {
+            let can_renew = self.now.0 - leaf.name().not_after.0 <= RENEWAL_GRACE_SECONDS;
+            leaf.controller().filter(|address| can_renew && is_wanted(address))
+        };
+        let mut found = Vec::new();
+        for node in self.plan.nodes.iter().filter(|node| !node.is_controller()) {
+            let may_run = reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX);
+            let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
+            let address = shown.as_ref().filter(|_| may_run).and_then(address_in);
+            found.extend(address.map(|address| Dependant { is_agent: false, name: node.id.to_string(), address }));
+        }
+        let mut seen = BTreeSet::new();
+        for leaf in self.leaves_of_agents()? {
+            let name = leaf.name();
+            let Some(place) = place_of(name).filter(|place| name.node.is_none() && self.is_served(&name.tenant, place))
+            else {
+                continue;
+            };
+            let revoked_before = self.bundle.revoked_before(&name.tenant, place.region(), place.agent(), false);
+            let full_name = format!("{}/{place}", name.tenant);
+            // The first leaf of a name is its newest. A client that has joined again no longer needs the earlier key.
+            if seen.insert(full_name.clone()) && Some(name.not_before) >= revoked_before {
+                found.extend(address_in(&leaf).map(|address| Dependant { is_agent: true, name: full_name, address }));
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Dependant {
+    /// Describes holders in words, with their numbers and their first names.
+    #[must_use]
+    pub fn describe(all: &[Self]) -> String {
+        use glocal_fabric::words::{counted, some};
+        let group = |is_agent: bool, noun: &str| {
+            let names = Vec::from_iter(all.iter().filter(|one| one.is_agent == is_agent).map(|one| &one.name));
+            (!names.is_empty()).then(|| format!("{} ({})", counted(names.len(), noun), some(names.iter())))
+        };
+        let groups = Vec::from_iter(group(false, "broker").into_iter().chain(group(true, "client")));
+        let addresses: BTreeSet<_> = all.iter().map(|one| one.address.to_string()).collect();
+        format!("{} is still named in the certificates of {}", some(addresses.iter()), groups.join(" and "))
+    }
+}

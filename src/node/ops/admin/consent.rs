@@ -1,0 +1,30 @@
+//! Answers a question of the controller's operator, if this broker's own configuration allows it. A site may belong to another
+//! organisation, so nothing in the plan or the bundle can give that consent.
+
+use super::report;
+use crate::context::Context;
+use crate::controller::questions::{ANSWER_BYTES_MAX, Query};
+use crate::ops::protocol::{Refusal, RefusalCode, Request, encode};
+
+/// Returns the JSON of a report or of a refusal, and logs the request. `query` is `None` for a question of a later release.
+pub async fn answer(context: &Context, query: Option<Query>) -> String {
+    consented(context, query).await.unwrap_or_else(|refusal| encode(&refusal))
+}
+
+async fn consented(context: &Context, query: Option<Query>) -> Result<String, Refusal> {
+    let unknown = || Refusal::new(RefusalCode::UnknownRequest, "its release does not know this question");
+    let request = Request::from(query.ok_or_else(unknown)?);
+    let what = glocal_core::text::printable(request.to_string().as_bytes());
+    if !context.config().remote_status {
+        tracing::warn!(target: crate::audit::TARGET, "the controller's operator may not read '{what}': remote_status is false");
+        return Err(Refusal::new(RefusalCode::NoConsent, "its configuration does not allow remote status"));
+    }
+    tracing::info!(target: crate::audit::TARGET, "the controller's operator reads '{what}'");
+    let json = report(context, Ok(request)).await?;
+    if json.len() > ANSWER_BYTES_MAX {
+        return Err(
+            format!("its report is larger than {ANSWER_BYTES_MAX} bytes; ask for one tenant with --tenant").into()
+        );
+    }
+    Ok(json)
+}

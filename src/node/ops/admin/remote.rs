@@ -1,0 +1,141 @@
+//! Passes an operator's question to another broker, at the controller. It decides how long the operator should wait, and says why
+//! there is no answer.
+
+use std::time::Duration;
+
+use glocal_core::name::NodeId;
+use glocal_core::time::Time;
+
+use crate::context::Context;
+use crate::controller::brokers::{BrokerState, BrokerStatus};
+use crate::controller::questions::Stage;
+use crate::ops::protocol::remote::{Progress, Remote};
+use crate::ops::protocol::{Refusal, RefusalCode};
+
+/// First release that answers questions.
+const FIRST_RELEASE: [u16; 3] = [0, 10, 0];
+/// Longest wait of one request on the socket. The command then asks again.
+const HOLD: Duration = Duration::from_secs(2);
+/// Time in which a running broker calls, in milliseconds: its longest pause after a failed call, a dial and a handshake.
+const CALL_MS: u64 = 30_000;
+/// Time that a broker has for its answer, in milliseconds. A whole log takes over half a minute at 64 kbit/s.
+const ANSWER_MS: u64 = 90_000;
+
+/// Queues or repeats a question, and waits a moment for its answer.
+pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress, Refusal> {
+    if context.config().controller.is_none() {
+        return Err("only the controller can ask other brokers; run this command on its machine".to_owned().into());
+    }
+    let broker = NodeId::parse(&question.broker).map_err(|error| format!("the broker's name is wrong: {error}"))?;
+    if broker == context.shared.node {
+        return Err(format!("{broker} is the controller itself; leave out --broker").into());
+    }
+    let questions = &context.controller.questions;
+    let mut changes = questions.subscribe();
+    let deadline = tokio::time::Instant::now() + HOLD;
+    loop {
+        let progress = step(context, &broker, question).inspect_err(|_| questions.withdraw(&broker, question.id))?;
+        if matches!(progress, Progress::Answered(_))
+            || tokio::time::timeout_at(deadline, changes.changed()).await.is_err()
+        {
+            return Ok(progress);
+        }
+    }
+}
+
+fn step(context: &Context, broker: &NodeId, question: &Remote) -> Result<Progress, Refusal> {
+    let now = context.clock.now();
+    let unknown = || format!("the fabric has no broker {broker}; 'glocal status --all' lists its brokers");
+    let (status, rest_s) = context.controller.brokers.find(broker, now).ok_or_else(unknown)?;
+    check_state(&status)?;
+    let edges = context.edges.list();
+    let bridge = edges.iter().find(|edge| edge.edge().peer() == broker && edge.edge().is_up());
+    let stage = context.controller.questions.ask(broker, question.id, &question.query, now);
+    if stage == Stage::New {
+        tracing::info!(target: crate::audit::TARGET, %broker, query = ?question.query, "the operator asks a broker");
+        if let Some(bridge) = bridge.filter(|_| rest_s.is_some()) {
+            bridge.wake_peer.notify_one();
+        }
+    }
+    // Only a neighbour can be woken.
+    progress(broker, stage, rest_s.filter(|_| bridge.is_none()), now)
+}
+
+/// Refuses to ask a broker that cannot answer.
+fn check_state(status: &BrokerStatus) -> Result<(), Refusal> {
+    let broker = &status.broker;
+    let unreachable =
+        |why: &str| Err(Refusal::new(RefusalCode::Unreachable, format!("{broker} is unreachable: {why}")));
+    let too_old = |release: &str| {
+        Err(Refusal::new(RefusalCode::TooOld, format!("{broker} is too old for remote status: it runs {release}")))
+    };
+    match status.state {
+        BrokerState::Silent => unreachable("it has stopped calling the controller"),
+        BrokerState::NeverCalled => unreachable("it has never called the controller"),
+        BrokerState::NotJoined => unreachable("it has not joined"),
+        BrokerState::Revoked => unreachable("it is revoked"),
+        BrokerState::NoReport => too_old("0.6.0 or earlier"),
+        _ if status.release.is_some_and(|release| release < FIRST_RELEASE) => {
+            too_old(&status.release_text().unwrap_or_default())
+        }
+        BrokerState::Ok | BrokerState::Problems | BrokerState::CutOff | BrokerState::Awaited | BrokerState::Unknown => {
+            Ok(())
+        }
+    }
+}
+
+/// `rest_s` is the time until the next call of a resting broker that cannot be woken. Such a broker is given up when it becomes silent.
+fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Result<Progress, Refusal> {
+    let late = |what: &str, millis: u64| {
+        Refusal::new(RefusalCode::Unreachable, format!("{broker} is unreachable: {what} within {} s", millis / 1000))
+    };
+    let reason = match (stage, rest_s) {
+        (Stage::Answered(text), _) => return Ok(Progress::Answered(text)),
+        (Stage::Behind, _) => format!("{broker} first answers another command"),
+        (Stage::Delivered(at), _) if now >= at.plus_millis(ANSWER_MS) => {
+            return Err(late("it has not answered", ANSWER_MS));
+        }
+        (Stage::Delivered(_), _) => format!("{broker} has got the question, and its answer has not arrived yet"),
+        (Stage::New | Stage::Queued(_), Some(rest_s)) => format!(
+            "{broker} is metered and behind a relay, so it gets the question with its next call, in at most {} min",
+            rest_s / 60 + 1
+        ),
+        (Stage::Queued(at), None) if now >= at.plus_millis(CALL_MS) => return Err(late("it has not called", CALL_MS)),
+        (Stage::New | Stage::Queued(_), None) => format!("{broker} has not called the controller yet"),
+    };
+    Ok(Progress::Waiting(reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::brokers::Brokers;
+    use crate::controller::health::Health;
+
+    #[test]
+    fn a_silent_broker_is_unreachable_and_an_earlier_release_too_old() {
+        let broker = NodeId::parse("north/b1").unwrap();
+        let code = |release, seconds: u64| {
+            let brokers = Brokers::default();
+            brokers.note_call(&broker, true, Time(0));
+            brokers.note_health(broker.clone(), Health { release, ..Health::default() }, Time(0));
+            let (status, _) = brokers.find(&broker, Time::from_millis(seconds * 1000)).unwrap();
+            check_state(&status).err().and_then(|refusal| refusal.code)
+        };
+        assert_eq!(code([0, 10, 0], 1), None);
+        assert_eq!(code([0, 9, 0], 1), Some(RefusalCode::TooOld));
+        assert_eq!(code([0, 10, 0], 1_000), Some(RefusalCode::Unreachable));
+    }
+
+    #[test]
+    fn only_a_resting_broker_behind_a_relay_may_take_long() {
+        let broker = NodeId::parse("north/b1").unwrap();
+        let at = |stage, rest_s, millis| progress(&broker, stage, rest_s, Time::from_millis(millis));
+        assert!(at(Stage::Queued(Time(0)), None, CALL_MS - 1).is_ok());
+        assert!(at(Stage::Queued(Time(0)), None, CALL_MS).is_err());
+        let resting = at(Stage::Queued(Time(0)), Some(700), CALL_MS);
+        assert!(matches!(resting, Ok(Progress::Waiting(reason)) if reason.ends_with("at most 12 min")));
+        assert!(at(Stage::Delivered(Time(0)), Some(700), ANSWER_MS - 1).is_ok());
+        assert!(at(Stage::Delivered(Time(0)), Some(700), ANSWER_MS).is_err());
+    }
+}
