@@ -435,7 +435,7 @@ metric_at_least() {
 }
 
 # losses NODE: prints the counters of lost messages that are not zero, and fails if the broker does not answer. Some reasons
-# of drops mean a duplicate, and 'gone' a subscriber that has ended (docs/operate/monitoring.md#reasons-of-drops).
+# of drops mean a duplicate, and 'gone' a subscriber that has ended (docs/reference/problems.md#drop-reasons).
 losses() {
     local page
     page=$(metrics_page "$1") || return 1

@@ -248,9 +248,10 @@ part_cuts() {
 part_join() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
-    prepare enrolment_test.sh lifetimes_test.sh || return 1
+    prepare enrolment_test.sh lifetimes_test.sh enroll_proxy_test.sh || return 1
     run/tests/enrolment_test.sh || failed=1
     run/tests/lifetimes_test.sh --years || failed=1
+    run/tests/enroll_proxy_test.sh || failed=1
     run/bench/join.sh || failed=1
     run/bench/clients.sh || failed=1
     return "$failed"

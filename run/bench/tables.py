@@ -60,7 +60,7 @@ def link_bytes(output: str) -> list[Row]:
     loads = {
         "idle": "an idle source and mirror, MB a day",
         "ships": "each of five brokers with an idle publisher and subscriber, MB a day",
-        "backlog": "a reading in a [compressed](../operate/sites.md#compression) backlog of 20,000, B",
+        "backlog": "a reading in a [compressed](replication.md#compression) backlog of 20,000, B",
         "copy": "a copied reading, one a second, B",
         "mqtt": "a reading of MQTT with QoS 1, one a second, B",
         "mqtt-site": "the same from a site with stored sessions, which sends it at once and in its queue, B",

@@ -19,7 +19,7 @@ x-broker: &broker
 services:
   hub:
     <<: *broker
-    # For sites on other machines, set HUB_HOST to this machine's name in DNS before the first start. Certificates keep the name.
+    # For sites on other machines, set HUB_HOST to this machine's name in DNS before the first start.
     command: [init, --host, "${HUB_HOST:-hub}", --tenant, acme]
     networks:
       default:

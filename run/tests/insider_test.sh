@@ -20,7 +20,7 @@ ATTACK_S=2
 # The 99th percentile of the latency: at most this, or three times its value before the attack, whichever is more.
 LATENCY_MS_MAX=50
 NEW_SESSION_MS_MAX=500
-# A broker may use memory_bytes, and some for its tenants and neighbours (docs/reference/limits.md#memory).
+# A broker may use memory_bytes, and some for its tenants and neighbours (docs/reference/scheduling.md#memory).
 MEMORY_MIB=512
 RESIDENT_MIB_MAX=$((MEMORY_MIB + 2 * 192 + 1))
 

@@ -24,7 +24,7 @@ END
 }
 
 MEMORY_MIB=${MEMORY_MIB:-128}
-# Growth of the process, in percent of memory_bytes (docs/reference/limits.md).
+# Growth of the process, in percent of memory_bytes (docs/reference/scheduling.md#memory).
 PERCENT_MAX=115
 # The part of it that may stay after a flood. Half of this is set aside for the store.
 KEPT_PERCENT_MAX=25

@@ -13,7 +13,7 @@ use time::format_description::well_known::Rfc3339;
 /// The place and time at which a message was first stored.
 ///
 /// Stream, subject, sequence and time identify the message, also after a restore of any store. The site is no part of the identity,
-/// because it can be renamed. `docs/operate/sites.md` has the rules.
+/// because it can be renamed. `docs/reference/replication.md` has the rules.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Origin {

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::failure::with_hint;
-use crate::output::complain;
+use crate::output::{complain, escape};
 use crate::socket::{Broker, DEADLINE, Received, Refused};
 
 /// Longest part of another broker's text that an error quotes, in characters.
@@ -55,7 +55,8 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
 }
 
 fn read<T: DeserializeOwned>(broker: &NodeId, text: &str) -> anyhow::Result<Received<T>> {
-    let quoted = |text: &str| text.chars().take(QUOTED_CHARS_MAX).collect::<String>();
+    // An error prints each line of its text as one of its own.
+    let quoted = |text: &str| escape(text.chars().take(QUOTED_CHARS_MAX).collect::<String>().as_bytes());
     let malformed =
         |error: serde_json::Error| anyhow!("the answer of {broker} is malformed: {}", quoted(&error.to_string()));
     let json: Value = serde_json::from_str(text).map_err(malformed)?;

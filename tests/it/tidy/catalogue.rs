@@ -20,7 +20,7 @@ fn document() -> String {
          where `uid` is the first 16 hexadecimal digits of the certificate's SHA-256 fingerprint, fields are escaped and cut\n\
          to a limit, and `{own}` is the caller's own tenant. Refusals are always counted; their log lines are limited per\n\
          tenant. Where Cresco has a text for a reason, the text is Cresco's.\n\
-         [Monitoring](../operate/monitoring.md#a-broker-refuses-something) has the repairs.\n\n\
+         [Monitoring](problems.md#refusals-and-their-fixes) has the repairs.\n\n\
          <!-- Made from the catalogue in the source. After a change there: UPDATE_DOCS=1 cargo test --test it tidy -->\n\n\
          | code | text | meaning |\n| --- | --- | --- |\n",
     );

@@ -1,4 +1,4 @@
-"""The passing of days, and the work that years bring: docs/operate/fabric.md and docs/operate/keys.md."""
+"""The passing of days, and the work that years bring: docs/reference/renewal.md and docs/operate/keys.md."""
 
 from years.actions import action, clients, orders
 from years.actions.sites import ROOT_KEY, note_authorities

@@ -21,19 +21,19 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["superusers", "list of tenants", "`[]`", "Tenants whose clients may read and write for every tenant."],
         ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message. `glocal init` writes 2 MiB."],
         ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients. `away_days` can raise the default."],
-        ["leaf_days_max", NUMBER, "the value of `leaf_days`", "Longest validity that a token can give to [a device that cannot renew](../operate/device-certificates.md#long-lives)."],
+        ["leaf_days_max", NUMBER, "the value of `leaf_days`", "Longest validity that a token can give to [a device that cannot renew](../operate/device-certificates.md#long-lived-certificates)."],
         ["bundle_days", NUMBER, "`30`", "Validity of the bundle. `away_days` can raise the default."],
         ["away_days", NUMBER, "none; the other defaults allow 14",
-         "[Longest cut](../operate/fabric.md#allow-long-cuts) that brokers and clients outlast. With one day added, `bundle_days` must be at \
+         "[Longest cut](../operate/fabric.md#allow-long-outages) that brokers and clients outlast. With one day added, `bundle_days` must be at \
           least twice as long, and `leaf_days` 10/3 times. No revocation reaches a broker that is cut off."],
         ["grace_period", NUMBER, "`0`",
          "Time for which a broker may be [out of reach without an alarm](../operate/monitoring.md#grace-periods). A number means seconds. `glocal init` writes one minute."],
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
-         "Broker that [renews the bundle](../operate/fabric.md#renew-the-bundle). It gets a key that can sign any rule. \
+         "Broker that [renews the bundle](renewal.md#renew-the-bundle). It gets a key that can sign any rule. \
           A fabric that was made without one gets none by default."],
         ["mqtt", "table", "`{ stored = false }`",
          "With `stored = true`, homes and sites [keep MQTT sessions on disk](../develop/mqtt.md#stored-sessions). Its other keys are \
-          [their limits, and those of retained messages](../develop/mqtt.md#limits-of-the-queues)."],
+          [their limits, and those of retained messages](mqtt-queues.md#queue-limits)."],
     ]),
     ("region", "A place, or a group of places, with a CA of its own.", &[
         ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
@@ -66,7 +66,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["nats_address", "`<host>:<port>`", "likewise", "The same for `nats_port`, also in `connect_urls`."],
         ["nats_ws_address", "`<host>:<port>`", "likewise", "The same for `nats_ws_port`."],
         ["mqtt_address", "`<host>:<port>`", "likewise", "The same for `mqtt_port`, in the output of `glocal join`."],
-        ["single_address", "`<host>:<port>`", "likewise", "The same for `single_port`, such as the address of [an ingress](../operate/firewalls.md#an-ingress)."],
+        ["single_address", "`<host>:<port>`", "likewise", "The same for `single_port`, such as the address of [an ingress](../operate/firewalls.md#run-the-hub-behind-an-ingress)."],
         ["bridge_address", "`<host>:<port>`", "likewise",
          "Address of a forwarded `bridge_port`, for edges without an `address`."],
         ["join", "boolean", "`false`",
@@ -87,7 +87,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["stream_store_client_key_file", "file", "none", "Its private key."],
         ["stream_key_file", "file", "in the broker's `state_dir`", "Master key of streams. All brokers of a cell need the same one."],
     ]),
-    ("tenant", "An organisation. [Limits, shares and memory](limits.md) explains rates, shares and memory.", &[
+    ("tenant", "An organisation. [The scheduling reference](scheduling.md) explains its rates, shares and memory.", &[
         ["id", "name", REQUIRED, "`O=` in the certificates of its clients. `tn-shared`, without `regions`, stands for shared names."],
         ["name", "text", "none", "Real name of a tenant with an [opaque id](../start/join.md#hide-the-name-of-a-tenant). Only the controller knows it."],
         ["regions", "list of regions", REQUIRED, "Regions of its clients. Their CAs issue the clients, unless `ca` says otherwise."],
@@ -106,7 +106,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "The only brokers that [see its payloads](../develop/sealing.md#edge-to-edge) and take its clients, at most 64. They must include \
           the brokers of its `home`."],
         ["compress", "boolean", "true, unless it has `sealed_at`",
-         "If true, its stores [compress](../operate/sites.md#compression) the copies and the queues of MQTT that they send each other, and [calm and metered edges](../operate/metered.md#bytes) shorten its messages."],
+         "If true, its stores [compress](replication.md#compression) the copies and the queues of MQTT that they send each other, and [calm and metered edges](../operate/metered.md#bytes) shorten its messages."],
         ["confine_sites", "boolean", "`false`",
          "If true, each site has [only the rights of its own clients](../operate/sites.md#confine-the-sites), whatever the tenant's file says."],
         ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
