@@ -26,7 +26,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/bench/tiers.sh; 20 min, needs root and a quiet machine)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
-             (run/tests/lifetimes_test.sh --years, run/tests/enrolment_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
+             (run/tests/lifetimes_test.sh --years, enrolment_test.sh and enroll_proxy_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
   years      status, dry runs, exit codes and usage agree with the facts after each step of ten years of routine work and faults,
              for ten seeds (run/tests/years_test.sh; 15 min)
   firewall   sites join and work through tinyproxy, Squid and HAProxy, by satellite, and behind a firewall that drops UDP; errors name

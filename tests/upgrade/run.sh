@@ -114,6 +114,9 @@ verify 'stores of 0.9.0 and of today keep their sessions' python3 -u tests/upgra
 verify 'a relay and a target of 0.9.0 give a slow path its share' env "MESH_BIN=$TODAY" run/tests/slow_paths_test.sh --others "$CACHE/glocal-${RELEASES[6]}" share
 verify 'a broker of 0.9.0 works beside the rates of the plan' env "MESH_BIN=$TODAY" "EARLIER_BIN=$CACHE/glocal-${RELEASES[6]}" run/tests/edge_traffic_test.sh
 verify 'an origin of 0.9.0 delivers over a slow path' env "MESH_BIN=$TODAY" run/tests/slow_paths_test.sh --origin "$CACHE/glocal-${RELEASES[6]}" --short share large
+verify 'a site of 0.9.0 outlasts a move of the hub' env "MESH_BIN=$TODAY" "EARLIER_BIN=$CACHE/glocal-${RELEASES[6]}" run/tests/hub_move_test.sh
+verify 'a site of 0.9.0 is too old for remote status' env "MESH_BIN=$TODAY" "EARLIER_BIN=$CACHE/glocal-${RELEASES[6]}" run/tests/remote_status_test.sh
+verify "a hub of 0.9.0 serves today's site" env "MESH_BIN=$TODAY" tests/upgrade/earlier_hub.sh "$CACHE/glocal-${RELEASES[6]}"
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all
 
 describe_api today

@@ -34,22 +34,24 @@ pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
     pending.send_if_modified(|known| std::mem::replace(known, moved_to.clone()) != moved_to);
 }
 
-/// Renews at each new address until that succeeds, or until the controller names another one.
+/// Renews at each new address until the controller no longer announces it.
 pub(super) async fn keep_following(context: &Context, pending: &Move) {
     let mut moves = pending.subscribe();
     let mut pause = LOOK;
     loop {
         let address = moves.borrow_and_update().clone();
-        let failure = match address {
+        let is_pending = address.is_some();
+        // A regular renewal at the old address may overtake this one, so only the certificate in force shows success.
+        let named = super::own_chain(context).and_then(|chain| chain.controller());
+        let failure = match address.filter(|address| Some(address) != named.as_ref()) {
             Some(address) => follow(context, address).await.err(),
             None => None,
         };
-        let has_failed = failure.is_some();
         let warning = failure.map(|error| format!("this broker keeps the controller's earlier address: {error}"));
         context.controller.enrolment.set_warning("move", warning);
         pause = tokio::select! {
             _ = moves.changed() => LOOK,
-            () = tokio::time::sleep(pause), if has_failed => Backoff { first: LOOK, longest: rest::retry_max(context) }.after(pause),
+            () = tokio::time::sleep(pause), if is_pending => Backoff { first: LOOK, longest: rest::retry_max(context) }.after(pause),
         };
     }
 }
