@@ -226,7 +226,7 @@ where
             // Escaping truncates long texts, and the cause is in the last clause. So each clause is escaped separately.
             let clauses: Vec<_> = why.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
             // No quotes surround this text, so an apostrophe is harmless.
-            let why = clauses.join(": ").replace("\\u{27}s ", "'s ");
+            let why = clauses.join(": ").replace("\\u{27}", "'");
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
                 dropped, "session ended: {why}");
         }

@@ -164,6 +164,9 @@ pub(super) fn closed(error: &quinn::ConnectionError) -> Ended {
         E::ApplicationClosed(close) if close.reason == Failure::Clock.code().as_bytes() => {
             Ended::new(Failure::Clock, "the clocks of the two ends differ by hours: correct the wrong clock")
         }
+        E::ApplicationClosed(close) if close.reason == Failure::Closed.code().as_bytes() => {
+            Ended::new(Failure::Closed, "closed by the peer")
+        }
         E::ApplicationClosed(close) => {
             let text = format!("closed by the peer: {}", String::from_utf8_lossy(&close.reason));
             let cause = if close.reason == Failure::Silent.code().as_bytes() { Cause::Unheard } else { Cause::Other };
