@@ -23,20 +23,19 @@ Examples:
   glocal export plant-data --site plant            those of a site
 
 Streams become JSON Lines, and each key and object becomes a file. Nothing is encrypted. After an
-interruption, run the same command again. Stop the writers first if you need one state of
-everything.
+interruption, run the same command again. For a consistent snapshot, stop the writers first.
 
-Exit codes: 0 all is exported, 1 something is not, 2 wrong usage.";
+Exit codes: 0 everything was exported, 1 something was not, 2 wrong usage.";
 
 pub(crate) const IMPORT_EXAMPLES: &str = "\
 Examples:
   glocal import acme-data                          all streams and buckets of an export
   glocal import acme-data --stream orders
 
-Messages keep their sequences and times, so you must be an administrator of the tenant. Clients see
-a stream when it is complete. After an interruption, run the same command again.
+Messages keep their sequence numbers and timestamps, so you must be an administrator of the tenant.
+Clients see a stream only when it is complete. After an interruption, run the same command again.
 
-Exit codes: 0 all is imported, 1 something is not, 2 wrong usage.";
+Exit codes: 0 everything was imported, 1 something was not, 2 wrong usage.";
 
 /// Arguments of both commands.
 #[derive(Debug, clap::Args)]
@@ -44,10 +43,10 @@ pub(crate) struct Args {
     /// Directory of the export.
     #[arg(value_name = "DIR", value_parser = new_path)]
     directory: PathBuf,
-    /// Takes only this stream; repeat for more.
+    /// Selects only this stream; repeat for more.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = stream::name)]
     stream: Vec<String>,
-    /// Takes only this bucket of keys or objects; repeat for more.
+    /// Selects only this key-value or object bucket; repeat for more.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = stream::name)]
     bucket: Vec<String>,
 }

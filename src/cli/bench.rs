@@ -22,7 +22,7 @@ mod victim;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal bench pair --context here --to there           messages a second, and CPU
+  glocal bench pair --context here --to there           messages per second, and CPU time
   glocal bench request --rate 1000/s                    how long replies take
   glocal bench sub --duration 10                        in one terminal
   glocal bench pub --rate 20000/s                       in another
@@ -31,8 +31,8 @@ Examples:
 
 Connection flags, environment and contexts are the same as for 'glocal pub'. Further connections
 need saved contexts.
-Subjects begin with 'bench.'. Results depend on the machine and its load: compare only runs that
-took turns.";
+Subjects begin with 'bench.'. Results depend on the machine and its load, so alternate the runs that
+you want to compare.";
 
 /// Arguments of `glocal bench`.
 #[derive(Debug, clap::Args)]
@@ -46,7 +46,7 @@ pub(crate) struct Args {
 enum Mode {
     /// Publishes at a rate, or as fast as the broker accepts messages.
     Pub(publish::Args),
-    /// Counts messages that arrive, with gaps and ages.
+    /// Counts the messages that arrive, with gaps and latencies.
     Sub(subscribe::Args),
     /// Measures messages per second from one publisher to one subscriber, and their CPU cost.
     Pair(pair::Args),

@@ -28,7 +28,8 @@ pub(super) struct Settings {
     /// Changes the given settings if the bucket exists.
     #[arg(long)]
     update: bool,
-    /// Bucket to mirror, as NAME@SITE; the site may be 'home'. The mirror answers reads, and sends changes to this origin.
+    /// Bucket to mirror, as NAME@SITE; the site may be 'home'. The mirror serves reads, and passes writes on to this
+    /// origin.
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
     mirror: Option<Source>,
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub(super) struct Compaction {
     /// Name of the bucket.
     #[arg(value_parser = name)]
     bucket: String,
-    /// Keeps younger markers, so that slow watchers can still read them; such as 30m.
+    /// Removes only markers that are older than this, such as 30m, so that slow watchers can still read the others.
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = lifetime)]
     older_than: Duration,
     /// Does not ask for confirmation on a terminal.

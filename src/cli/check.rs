@@ -27,7 +27,7 @@ pub(crate) struct Args {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 
-    /// Sets a key for every file, as in `glocal run`; overrides the environment and the file.
+    /// Overrides a setting of the environment and of every file, as in `glocal run`.
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
 

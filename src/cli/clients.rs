@@ -19,15 +19,12 @@ Examples:
   glocal clients --state ending,expired     those that need a new certificate
   glocal clients --json | jq -r 'select(.renewed == null) | .name'
 
-Each row has the certificate that a key has got last. It is 'ending' in the last quarter of its
-life, for at most 60 days.
-A device may still use an older one: 'glocal status' names those at each broker. Clients of a
-tenant's own CA are not listed.
-The state is 'future' if a certificate has not begun yet, because the clock was ahead when it was
-issued.
-The state is 'unknown' while a restored controller lacks the tenant's newest rules, and if a record
-cannot be read.
-In that case, the exit code is 1.";
+Each row shows the newest certificate issued for a key. A device may still use an older one, which
+'glocal status' reports at the device's broker. Clients of a tenant's own CA are not listed.
+A certificate is 'ending' in the last quarter of its lifetime, but for at most 60 days.
+It is 'future' if it is not valid yet, because the clock was ahead when it was issued.
+The state is 'unknown' while a restored controller lacks the tenant's newest rules, or if a record
+cannot be read. In that case, the exit code is 1.";
 
 /// Arguments of `glocal clients`.
 #[derive(Debug, clap::Args)]

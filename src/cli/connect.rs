@@ -22,7 +22,7 @@ use super::{spare, usage};
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectArgs {
-    /// Brokers' addresses: host:port, tls://host:port or quic://host:port; several with commas or by repetition.
+    /// Broker address: host:port, tls://host:port or quic://host:port; repeat or use commas for more.
     #[arg(short, long, env = "GLOCAL_SERVER", value_delimiter = ',', value_name = "ADDRESS")]
     server: Vec<Address>,
     /// Root certificate of the fabric (PEM).
@@ -37,10 +37,10 @@ pub(crate) struct ConnectArgs {
     /// Context saved by 'glocal context add'; the current one by default.
     #[arg(long, env = "GLOCAL_CONTEXT", value_name = "NAME", value_parser = context_store::name)]
     context: Option<String>,
-    /// Name of the only acceptable broker, `<region>/<name>`.
+    /// Accepts only the broker with this name, `<region>/<name>`.
     #[arg(long, value_name = "BROKER")]
     node: Option<String>,
-    /// Maximum time for a connection, such as 500ms; a number alone means seconds.
+    /// Maximum time to connect, such as 500ms; a number alone means seconds.
     #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
     connect_timeout: Duration,
 }

@@ -9,7 +9,7 @@ use crate::failure::with_hint;
 /// Flags of all commands that can open a closed tenant, or take its last administrator.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ConsentArgs {
-    /// Goes on although this closed tenant becomes open.
+    /// Proceeds even if this closed tenant becomes open, so that it no longer denies by default.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
     open_tenant: Vec<TenantId>,
     #[command(flatten)]
@@ -19,7 +19,7 @@ pub(crate) struct ConsentArgs {
 /// The flag of the commands that only revoke, and so change no rule.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct AdministratorArgs {
-    /// Goes on although this tenant loses its last administrator.
+    /// Proceeds even if this tenant loses its last administrator.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
     no_administrator: Vec<TenantId>,
 }
@@ -27,7 +27,7 @@ pub(crate) struct AdministratorArgs {
 /// The flag of the commands that can confine a region.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct CutOffArgs {
-    /// Goes on although brokers of this tenant lose their path, as behind a newly confined region.
+    /// Proceeds even if brokers of this tenant lose their path, for example behind a newly confined region.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
     cut_off: Vec<TenantId>,
 }

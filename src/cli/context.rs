@@ -82,7 +82,7 @@ struct AddArgs {
     /// Name of the context: letters, digits, `-` and `_`.
     #[arg(value_parser = name)]
     name: String,
-    /// Brokers' addresses: host:port, tls://host:port or quic://host:port; several with commas or by repetition.
+    /// Broker address: host:port, tls://host:port or quic://host:port; repeat or use commas for more.
     #[arg(short, long, value_delimiter = ',', required = true, value_name = "ADDRESS")]
     server: Vec<Address>,
     /// Root certificate of the fabric (PEM).
@@ -94,7 +94,7 @@ struct AddArgs {
     /// Private key of the client (PEM).
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Name of the only acceptable broker, `<region>/<name>`.
+    /// Accepts only the broker with this name, `<region>/<name>`.
     #[arg(long, value_name = "BROKER")]
     node: Option<String>,
     /// Makes this the current context.

@@ -43,7 +43,7 @@ pub(crate) struct ChangeArgs {
     /// Private key of the root, if you have taken it offline. Only a new region, 'fabric renew-ca' and 'fabric rekey' need it.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// Seals a tenant or gives it its own CA or a site, although a broker has not reported its support for this.
+    /// Seals a tenant, or gives it its own CA or a site, even if a broker has not reported that it supports this.
     #[arg(long)]
     upgraded: bool,
     #[command(flatten)]
@@ -53,7 +53,7 @@ pub(crate) struct ChangeArgs {
 /// The flag of all commands that change the bundle.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct WaitArgs {
-    /// Waits until every broker has the change, and fails if one has not after this time; 1m without a value.
+    /// Waits until every broker has the change, and fails after this time; 1m without a value.
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "1m", value_parser = super::units::seconds)]
     pub(crate) wait: Option<Duration>,
 }

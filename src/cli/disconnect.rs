@@ -25,12 +25,12 @@ Examples:
   glocal disconnect --stored acme/plant/press-7 --client-id line-2
                                                     a stored MQTT session, with its waiting messages
   glocal disconnect --stored acme/plant/press-7 --all --context admin
-                                                    all of this client, at each store of its tenant
+                                                    all of them, at every store of the tenant
 
-A stored session ends whether its client is connected or absent, and is gone from the disk when the
-command says so. Retained values stay.
+A stored session is deleted whether or not its client is connected. When the command reports the
+deletion, the session is gone from the disk. Retained messages stay.
 With --stored, the exit code is 1 if there was no such session, or if a store has not confirmed the
-end.
+deletion.
 The client may connect again. 'glocal revoke --agent' keeps it out.";
 
 /// Arguments of `glocal disconnect`.

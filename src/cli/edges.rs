@@ -26,7 +26,7 @@ A tenant crosses an edge when this side's configuration, the peer's and the bund
 RATE and MSG/s are what this broker has sent for a tenant in the last seconds, and DELAY is the age
 of the tenant's oldest queued message. The peer shows the other direction.
 
-Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
+Exit codes: 0 the broker responded, 1 it did not, 2 wrong usage.";
 
 /// Maximum number of tenants in one cell of the table.
 const NAMED: usize = 4;

@@ -44,8 +44,8 @@ Examples with a plan, and files that you copy; docs/operate/copied-files.md has 
   glocal fabric show fabric
   glocal run -c fabric/nodes/hq-broker/node.toml
 
-If you apply a plan again, only missing files are made. Existing files are not overwritten, except
-for older bundles and, with --renew, old certificates.";
+If you apply a plan again, only missing files are created. Existing files are not overwritten,
+except for older bundles and, with --renew, old certificates.";
 
 /// Arguments of `glocal fabric`.
 #[derive(Debug, clap::Args)]
@@ -65,21 +65,22 @@ enum Command {
     Remove(running::RemoveArgs),
     /// Names the only brokers that may see a tenant's payloads. All others relay ciphertext.
     Seal(seal::Args),
-    /// Shows or sets for how many days a broker may be cut off, and what that costs.
+    /// Shows or sets for how many days a broker may be disconnected, and the trade-off.
     Away(away::Args),
     /// Lists the tenants of the running fabric, with the real names of opaque ids.
     #[command(after_help = "Examples:\n  glocal fabric tenants\n  glocal fabric tenants --json | jq .id")]
     Tenants(running::Common),
-    /// Renews the certificates of the region CAs and of the bundle key for five years. Keys stay.
+    /// Renews the certificates of the region CAs and of the bundle key for five years. The keys stay the same.
     #[command(after_help = "Examples:\n  glocal fabric renew-ca --root-key /media/safe/root.key")]
     RenewCa(running::Common),
     /// Replaces the region CAs and the bundle keys, and with --root the root, while the fabric runs.
     Rekey(rekey::Args),
-    /// After a restore, writes the changes since the backup into the plan. Other brokers have brought them.
+    /// After a restore, updates the plan with the changes since the backup, as reported by other brokers.
     Recover(recover::Args),
     /// Gives a fabric with copied files a controller, so that machines can join and renew.
     Adopt(adopt::Args),
-    /// Shows a plan's brokers with their tenants, those whose loss splits a tenant, and the files that it would make; writes nothing.
+    /// Shows a plan's brokers with their tenants, the brokers whose failure would partition a tenant, and the files
+    /// that 'apply' would create. Writes nothing.
     #[command(after_help = "\
 Examples:
   glocal fabric plan fabric.toml                 everything the plan describes
@@ -120,13 +121,14 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
-        /// Asks no question: confirms the plan after a restore, and removes the tenants, brokers, edges and CAs that it lacks.
+        /// Does not ask for confirmation: accepts the plan after a restore, and removes the tenants, brokers, edges and
+        /// CAs that the plan lacks.
         #[arg(short, long)]
         yes: bool,
-        /// Removes sites although messages may be left there.
+        /// Removes sites even if they may still hold messages that the home lacks.
         #[arg(long)]
         force: bool,
-        /// Checks the plan, shows the changes, and makes none.
+        /// Checks the plan and shows the changes, without applying them.
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
         #[command(flatten)]
@@ -190,10 +192,12 @@ Examples:
 /// Arguments that decide about the files of an apply.
 #[derive(Debug, clap::Args)]
 struct ApplyArgs {
-    /// Replaces this bundle, by version or file. Needed if the directory was restored from a backup; give the bundle in use.
+    /// Bundle to supersede, as a version or a file. Needed if the directory was restored from a backup; give the bundle
+    /// that the brokers use.
     #[arg(long, value_name = "BUNDLE", default_value = "0", value_parser = above)]
     above: Above,
-    /// Renews the plan's certificates that have expired or are past two thirds of their lifetime, except revoked ones. Keys stay.
+    /// Renews the plan's certificates that have expired or are past two thirds of their lifetime, except revoked ones.
+    /// The keys stay the same.
     #[arg(long)]
     renew: bool,
     /// Works as --renew, and also renews the certificates that 'glocal pki issue' wrote below agents/ and nodes/.

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Flags for files beside the PEM files.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FormArgs {
-    /// Also writes a client's files in this form; repeat for more. Renewals keep them current.
+    /// Also writes a client's files in this format; repeat for more. Renewals keep them current.
     #[arg(long, value_name = "FORM", value_enum, value_delimiter = ',', ignore_case = true)]
     form: Vec<FormName>,
     /// File with the password of PKCS #12 files. By default, each folder gets a random one, in pkcs12.password.

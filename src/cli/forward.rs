@@ -30,25 +30,26 @@ Examples:
                                                            under a request grant of the tenant beta
   glocal forward --to partner --stream orders --prefix orders=acme.orders
                                                            'orders.new' arrives as 'acme.orders.new'
-  glocal forward --to partner --stream orders --until-empty   ends when all messages have arrived
+  glocal forward --to partner --stream orders --until-empty   exits when all messages have arrived
   glocal forward --stream readings --to postgresql://glocal@db.example/plant \\
     --database-ca ca.pem --database-password-file password   into the table glocal_messages
   glocal forward --stream readings --to 'postgresql://glocal@/plant?host=/run/postgresql'
                                                            the same, over a Unix socket
 
-The receiver needs a stream for the names. A message stays in your stream until the receiver has
-stored it. In an outage, the command waits without a limit, and says for what. A message that the
-receiver refuses while it stores others becomes a dead letter: 'glocal stream dead' lists it, and
-'glocal stream redrive' sends it again. 'glocal status' reports stalls, losses and dead letters.
+The receiver needs a stream that stores the forwarded subjects. A message stays in your stream until
+the receiver has stored it. In an outage, the command waits indefinitely, and prints what it waits
+for. If the receiver refuses a message while it stores others, that message becomes a dead letter:
+'glocal stream dead' lists it, and 'glocal stream redrive' sends it again. 'glocal status' reports
+stalls, losses and dead letters.
 
-A database gets each message once, with the time of its first store. The command makes the table,
-and the view glocal_json. It waits while the database is away, full or read-only.
+A database gets each message once, with the time when it was first stored. The command creates the
+table and the view glocal_json. It waits while the database is unreachable, full or read-only.
 
-The command renews both certificates, and uses the proxy of each context. Two copies may run at
+The command renews both certificates, and uses the proxy of each context. Two instances may run at
 once. The package has a service: systemctl enable --now glocal-forward@NAME
 
 Exit codes: 0 stopped or done, 1 the consumer, a context or a file cannot be used, 2 wrong usage.
-With --until-empty also 1 if it was interrupted, or if a message was refused or may be missed.";
+With --until-empty, also 1 after an interruption, or if a message was refused or may be missing.";
 
 /// Shortest time between two questions to the controller while a broker refuses a certificate.
 const REKEY_PAUSE: Duration = Duration::from_secs(15);
@@ -70,13 +71,13 @@ pub(crate) struct Args {
     /// Tenant that receives the messages under its request grant; that of --to by default.
     #[arg(long, value_name = "TENANT", value_parser = TenantId::parse)]
     into: Option<TenantId>,
-    /// Subjects to forward; repeat for more. The default is all of the stream.
+    /// Subjects to forward; repeat for more. The default is the whole stream.
     #[arg(long, value_name = "FILTER", value_parser = glocal_forward::filter)]
     filter: Vec<RawFilter>,
-    /// Works as --filter, in the form of MQTT, such as 'readings/north/#'.
+    /// Works as --filter, but takes an MQTT topic filter, such as 'readings/north/#'.
     #[arg(long, value_name = "TOPIC", value_parser = topic::filter)]
     topic: Vec<Topics>,
-    /// Replaces the first tokens of the names that begin with OLD. Either side may be empty.
+    /// Replaces the subject prefix OLD with NEW, in whole tokens. Either side may be empty.
     #[arg(long, value_name = "OLD=NEW", value_parser = Prefix::parse)]
     prefix: Option<Prefix>,
     /// Site that has the stream, or 'home'.
@@ -88,7 +89,7 @@ pub(crate) struct Args {
     /// Changes the consumer if it exists with other filters, or for another purpose. It keeps its position.
     #[arg(long)]
     update: bool,
-    /// Ends when no message is left.
+    /// Exits when no message is left.
     #[arg(long)]
     until_empty: bool,
     /// Prints the events as JSON on standard output: one object per line.

@@ -32,7 +32,7 @@ pub(crate) struct ProxyArgs {
     /// File with the password of the proxy's user.
     #[arg(long, value_name = "FILE")]
     proxy_password_file: Option<PathBuf>,
-    /// Hosts, domains and networks that are dialled without the proxy, with commas.
+    /// Comma-separated hosts, domains and networks that are dialled without the proxy.
     #[arg(long, value_name = "HOSTS")]
     no_proxy: Option<String>,
 }

@@ -38,14 +38,14 @@ Examples:
   glocal init --dir state --port 4000 --nats-port 4222 --enroll-port 4020
   glocal init --host hq.example --mqtt-port 8883   for devices that speak MQTT
   glocal init --host hq.example --single-port 443  for networks that may dial only port 443
-  glocal init --host hq.example --away-days 60     for brokers that may be cut off for two months
+  glocal init --host hq.example --away-days 60     for outages of up to two months
   glocal init --host hq.example --enroll-address hq.example:443
                                                    port 443 is forwarded to this machine's 32020
 
-It makes the keys, a broker with streams and a NATS port, and a context for the client 'admin' of
-the first tenant.
-As root with the package's service, it starts the service. Otherwise the broker runs in the
-foreground, unless you pass --detach.
+The command creates the keys, a broker with streams and a NATS port, and a context for the client
+'admin' of the first tenant.
+If you are root and the package's service is installed, the command starts that service. Otherwise
+the broker runs in the foreground, unless you pass --detach.
 If the fabric exists, the command only starts it, so a container can keep its command line.";
 
 /// Name of the first client, which is an administrator of its tenant.
@@ -82,10 +82,11 @@ pub(crate) struct Args {
     /// Address that other machines dial instead of --single-port, if an ingress or a container forwards it.
     #[arg(long, value_name = "HOST:PORT", value_parser = address, requires = "single_port")]
     single_address: Option<HostPort>,
-    /// Days for which a broker may be cut off, up to 240; 14 by default. No revocation reaches it meanwhile.
+    /// Days for which a broker may be disconnected, up to 240; 14 by default. Revocations do not reach it during that
+    /// time.
     #[arg(long, value_name = "DAYS", value_parser = super::units::away)]
     away_days: Option<Away>,
-    /// Time for which a broker may be out of reach before 'glocal status --check' fails; 1m by default.
+    /// Time for which a broker may be unreachable before 'glocal status --check' fails; 1m by default.
     #[arg(long, value_name = "DURATION", value_parser = super::units::grace_period)]
     grace_period: Option<u32>,
     #[command(flatten)]
@@ -104,7 +105,8 @@ pub(crate) struct Args {
 /// Ports of a new broker.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct PortArgs {
-    /// Port of clients (TCP) and of other brokers (UDP); 32010 by default. QUIC gets the next one, and metrics the 70th after it.
+    /// Port for clients (TCP) and for other brokers (UDP); 32010 by default. QUIC clients use PORT+1, and metrics
+    /// PORT+70.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65535))]
     pub(crate) port: Option<u16>,
     /// TCP port of NATS clients; 4222 by default.

@@ -38,7 +38,7 @@ pub(super) struct Common {
     /// Prints JSON.
     #[arg(long)]
     pub(super) json: bool,
-    /// Maximum time for a broker's answer, such as 500ms; a number alone means seconds.
+    /// Maximum time to wait for a broker's response, such as 500ms; a number alone means seconds.
     #[arg(short, long, value_name = "DURATION", default_value = "5", value_parser = seconds)]
     timeout: Duration,
     #[command(flatten)]

@@ -37,7 +37,7 @@ const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/lib/systemd/system
 /// The flag that names the broker's directory.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct DirArgs {
-    /// Directory of this machine's broker, its state_dir; /var/lib/glocal for root, otherwise ~/.local/share/glocal.
+    /// State directory of this machine's broker; by default /var/lib/glocal for root, otherwise ~/.local/share/glocal.
     #[arg(long, env = "GLOCAL_DIR", value_name = "DIR", value_parser = new_path)]
     pub(crate) dir: Option<PathBuf>,
 }

@@ -19,9 +19,9 @@ Examples:
   glocal kv put config log.level debug     returns when the value is on disk
   glocal kv get config log.level
   glocal kv watch config 'log.>'           prints the values, and then every change
-  glocal kv get config mode --site plant   reads the mirror of a site, also in a cut
+  glocal kv get config mode --site plant   reads a site's mirror, even during an outage
 
-A key has words of ASCII letters, digits, '-', '_', '/' and '=', with dots between them.
+A key consists of dot-separated tokens of ASCII letters, digits, '-', '_', '/' and '='.
 NATS clients read and write the same buckets. The commands work from any broker.";
 
 /// Id of the argument with the key. The id `key` belongs to the flag for the client's private key.
@@ -53,7 +53,7 @@ enum Command {
     Delete(Remote<write::Delete>),
     /// Deletes a key with its history.
     Purge(Remote<write::Purge>),
-    /// Removes the markers of deleted keys, which take room.
+    /// Removes the markers of deleted keys, to free space.
     Compact(Remote<Compact>),
     /// Lists the buckets of your tenant.
     List(Remote<List>),
@@ -84,13 +84,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 #[command(after_help = "\
 Examples:
   glocal kv create config --history 5
-  glocal kv create sessions --ttl 30m --marker-ttl 1m    watchers learn of expired keys
+  glocal kv create sessions --ttl 30m --marker-ttl 1m    notifies watchers of expired keys
   glocal kv create config --history 10 --update          changes one setting
-  glocal kv create config --at-sites                     each site can read it, also in a cut
+  glocal kv create config --at-sites                     each site can read it, even in an outage
   glocal kv create config --site plant --mirror config@home
 
-A lower --history or --ttl deletes at once. A full bucket refuses changes. A mirror takes --history
-and --ttl from its origin, if that answers when the mirror is created.")]
+Lowering --history or --ttl deletes data at once. A full bucket refuses writes. A mirror inherits
+--history and --ttl from its origin, if the origin is reachable when the mirror is created.")]
 struct Create {
     #[command(flatten)]
     settings: Settings,
@@ -112,8 +112,8 @@ Examples:
   glocal kv compact sessions
   glocal kv compact config --older-than 1d
 
-The history of deleted keys goes with their markers. Keys with a value do not change.
-A watcher that has not read a marker yet does not learn of that deletion.")]
+The history of deleted keys is removed with their markers. Keys with a value do not change.
+A watcher that has not read a marker yet misses that deletion.")]
 struct Compact {
     #[command(flatten)]
     compaction: Compaction,

@@ -99,8 +99,8 @@ const STYLES: Styles = Styles::styled()
 
 const EXAMPLES: &str = "\
 Try it:
-  glocal demo                              run a small fabric, with attacks that it refuses
-  glocal init                              make a fabric, and run its first broker
+  glocal demo                              run a small fabric, and watch it refuse attacks
+  glocal init                              create a fabric, and run its first broker
   glocal sub 'orders.>'                    in a second terminal
   glocal pub orders.new 'hello'            in a third
   glocal help pub                          the options of a command, with examples
@@ -122,30 +122,30 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes a fabric with its first broker, and starts it.
+    /// Creates a fabric with its first broker, and starts the broker.
     Init(init::Args),
-    /// Makes, lists and deletes the tokens with which brokers and clients join.
+    /// Creates, lists and deletes the tokens with which brokers and clients join.
     Token(token::Args),
-    /// Makes this machine a broker or a client of a fabric, with a token.
+    /// Joins this machine to a fabric as a broker or a client, with a token.
     Join(join::Args),
-    /// Starts the broker of this machine again.
+    /// Starts this machine's broker again.
     Start(start::Args),
-    /// Stops the broker of this machine.
+    /// Stops this machine's broker.
     Stop(stop::Args),
     /// Renews the certificates of your contexts, or of a device's folder.
     Renew(renew::Args),
-    /// Enrols the devices of a list into a folder each, and renews them.
+    /// Enrols a list of devices, each into its own folder, and renews their certificates.
     #[command(alias = "enroll")]
     Enrol(enrol::Args),
-    /// Lists the enrolled clients, with the ends of their certificates.
+    /// Lists the enrolled clients, and when their certificates expire.
     Clients(clients::Args),
-    /// Shows what each tenant has sent, got and stored, for a month or some days.
+    /// Shows what each tenant has sent, received and stored in a month or a range of days.
     Usage(usage_report::Args),
     /// Revokes the certificates of a client or a broker.
     Revoke(revoke::Args),
     /// Saves the keys, the configuration and the streams of a running broker.
     Backup(backup::save::Args),
-    /// Verifies a backup, and makes its broker again on an empty machine.
+    /// Verifies a backup, and restores its broker on an empty machine.
     Restore(backup::restore::Args),
     /// Runs a broker from its configuration.
     Run(run::Args),
@@ -163,7 +163,7 @@ enum Command {
     Sub(subscribe::Args),
     /// Sends a request and prints the replies.
     Request(request::Args),
-    /// Answers requests.
+    /// Replies to requests.
     Reply(reply::Args),
     /// Signs a file, and encrypts it for its recipients.
     Seal(seal::SealArgs),
@@ -171,28 +171,28 @@ enum Command {
     Open(seal::OpenArgs),
     /// Stores messages and runs work queues.
     Stream(stream::Args),
-    /// Stores, reads and watches keys with values.
+    /// Stores, reads and watches values in key-value buckets.
     Kv(kv::Args),
     /// Stores and reads files of any size.
     Object(object::Args),
     /// Sends the messages of a stream to another organisation, or into PostgreSQL.
     Forward(forward::Args),
-    /// Writes your tenant's streams and buckets into files that other programs can read.
+    /// Exports your tenant's streams and buckets to files that other tools can read.
     #[command(after_help = archive::EXPORT_EXAMPLES)]
     Export(stream::Remote<archive::Args>),
-    /// Reads such files into your tenant.
+    /// Imports the files of 'glocal export' into your tenant.
     #[command(after_help = archive::IMPORT_EXAMPLES)]
     Import(stream::Remote<archive::Args>),
     /// Moves the streams, buckets and consumers of a NATS account into your tenant.
     #[command(after_help = migrate::EXAMPLES)]
     Migrate(stream::Remote<migrate::Args>),
-    /// Offers ports of MQTT or NATS to devices and programs that cannot use a certificate.
+    /// Opens MQTT or NATS ports for devices and applications that cannot use a certificate.
     Proxy(Box<proxy::Args>),
     /// Shows and changes the rules of your tenant, if you are its administrator.
     Tenant(tenant::Args),
     /// Shows the identity that the broker derives from this certificate.
     Whoami(whoami::Args),
-    /// Saves connections under a name.
+    /// Saves connection settings under a name.
     Context(context::Args),
     /// Starts a fabric on this machine and demonstrates it.
     Demo(demo::Args),
@@ -209,13 +209,13 @@ enum Command {
     Sessions(sessions::Args),
     /// Shows the busiest tenants, clients and sessions live.
     Top(top::Args),
-    /// Ends one session, or the stored MQTT sessions of a client.
+    /// Closes one session, or deletes a client's stored MQTT sessions.
     Disconnect(disconnect::Args),
-    /// Shows the way of a message without sending it, and where it stops.
+    /// Shows the path that a message would take and where it stops, without sending it.
     Trace(trace::Args),
-    /// Prints the address of a running broker's web page, with a one-time key.
+    /// Prints the address of a running broker's dashboard, with a one-time key.
     Page(page::Args),
-    /// Makes a running broker read its configuration and its bundle again.
+    /// Reloads the configuration and the bundle of a running broker.
     Reload(reload::Args),
     /// Generates load and measures the performance of a fabric.
     #[cfg(feature = "bench")]

@@ -21,12 +21,12 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   glocal migrate nats://old.example --dry-run      refused and changed settings, and the quota
   glocal migrate nats://old.example --follow       copies while clients work, until Ctrl-C
-  glocal migrate nats://old.example                with clients stopped: compares, and opens
+  glocal migrate nats://old.example                with clients stopped: verifies, opens the streams
   glocal migrate tls://old.example --nats-creds app.creds --skip LOGS
 
 Use the context of one of the tenant's administrators. The command deletes and acknowledges nothing
-on the NATS server. Streams stay closed to clients until a run without --follow has ended. Run the
-same command again after an interruption.";
+on the NATS server. Streams stay closed to clients until a run without --follow has finished. Run
+the same command again after an interruption.";
 
 /// Pause between two passes of `--follow`, and before a new attempt.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Lists the settings and the state that would be refused or changed, and the quota that is needed.
     #[arg(long, conflicts_with = "follow")]
     dry_run: bool,
-    /// Copies new messages until Ctrl-C, and opens no stream.
+    /// Keeps copying new messages until Ctrl-C, and leaves the streams closed to clients.
     #[arg(long)]
     follow: bool,
     /// Moves only this stream; may be repeated. A bucket is KV_<name>, an object store OBJ_<name>.

@@ -52,9 +52,9 @@ enum Command {
     Info(Remote<Info>),
     /// Deletes an object or a bucket.
     Delete(Remote<Delete>),
-    /// Deletes the chunks that killed puts have left.
+    /// Deletes the chunks that were left by killed uploads.
     Prune(Remote<Prune>),
-    /// Removes the markers of deleted objects, which take room.
+    /// Removes the markers of deleted objects, to free space.
     Compact(Remote<Compact>),
 }
 
@@ -82,7 +82,7 @@ Examples:
   glocal object create builds --ttl 7d --update     changes one setting
   glocal object create models --site plant --mirror models@home
 
-A lower --ttl deletes at once. A full bucket refuses new objects.")]
+Lowering --ttl deletes older objects at once. A full bucket refuses new objects.")]
 struct Create {
     #[command(flatten)]
     settings: Settings,
@@ -195,12 +195,12 @@ Examples:
   glocal object prune models
   glocal object prune models --idle 0     if no put is running
 
-A put that fails or is interrupted deletes its chunks itself. One that is killed cannot.")]
+A 'put' that fails or is interrupted deletes its own chunks. A 'put' that is killed leaves them.")]
 struct Prune {
     /// Name of the bucket.
     #[arg(value_parser = name)]
     bucket: String,
-    /// Time without a new chunk after which a put counts as dead.
+    /// Time without a new chunk after which an upload counts as abandoned.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
     idle: Duration,
 }
@@ -217,7 +217,7 @@ Examples:
   glocal object compact builds
   glocal object compact builds --older-than 1d
 
-A watcher that has not read a marker yet does not learn of that deletion.")]
+A watcher that has not read a marker yet misses that deletion.")]
 struct Compact {
     #[command(flatten)]
     compaction: Compaction,

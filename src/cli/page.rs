@@ -14,15 +14,15 @@ use super::socket::{self, Broker, DEADLINE, Received};
 const EXAMPLES: &str = "\
 Examples:
   glocal page                             for the broker of 'glocal init' or 'glocal join'
-  xdg-open \"$(glocal page --dir state)\"   opens the page in a browser
+  xdg-open \"$(glocal page --dir state)\"   opens the dashboard in a browser
   ssh -L 32080:127.0.0.1:32080 HOST       from another machine; then run 'glocal page' in that shell
 
-The page shows what needs attention, the fabric, tenants, sessions and queues. It changes nothing,
-and shows no payloads.
-The key works once, within 10 minutes. The browser's tab then has access for 12 hours, or until the
-broker restarts.
+The dashboard shows current problems, the fabric, tenants, sessions and queues. It is read-only, and
+shows no payloads.
+The key in the address works once, within 10 minutes. The browser tab then has access for 12 hours,
+or until the broker restarts.
 
-Exit codes: 0 ok, 1 the broker did not answer or has no page, 2 wrong usage.";
+Exit codes: 0 ok, 1 the broker did not respond or has no dashboard, 2 wrong usage.";
 
 /// Arguments of `glocal page`.
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     broker: Broker,
 
-    /// Prints the answer as JSON.
+    /// Prints the result as JSON.
     #[arg(long)]
     json: bool,
 }

@@ -86,8 +86,8 @@ Examples:
 
 The command looks for the root and the signed bundle near the CA, and writes no certificate that
 brokers would refuse.
-If the bundle has revoked the name, the certificate begins at the end of the revocation, so that it
-is valid at once.")]
+If the bundle revokes this identity, the certificate's validity starts after the revoked period, so
+that brokers accept it at once.")]
 struct IssueArgs {
     /// Directory of the region's CA, with ca.pem and ca.key.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["ca", "ca_key"], required_unless_present = "ca")]
@@ -98,13 +98,13 @@ struct IssueArgs {
     /// Private key of the region's CA.
     #[arg(long, value_name = "FILE", requires = "ca")]
     ca_key: Option<PathBuf>,
-    /// Tenant, O.
+    /// Tenant, the certificate's O.
     #[arg(long, value_parser = tenant)]
     tenant: TenantId,
-    /// Region, OU; that of the CA by default.
+    /// Region, the certificate's OU; the CA's region by default.
     #[arg(long, value_parser = label)]
     region: Option<Label>,
-    /// Name of the client or broker, CN.
+    /// Name of the client or broker, the certificate's CN.
     #[arg(long, value_name = "NAME", value_parser = label)]
     agent: Label,
     /// Issues a broker's certificate, named <region>/<name>.
@@ -123,7 +123,8 @@ struct IssueArgs {
     /// Directory for <name>@<region>.pem and .key.
     #[arg(long, value_name = "DIR", value_parser = new_path)]
     out: PathBuf,
-    /// Signed bundle; by default the one near the CA. That of a broker also has the revocations by tenants' administrators.
+    /// Signed bundle; by default the one near the CA. A broker's bundle also contains the revocations by tenants'
+    /// administrators.
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     /// Issues the certificate even if the bundle does not allow it yet.

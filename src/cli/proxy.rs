@@ -32,14 +32,13 @@ Examples:
     --logins logins --devices devices
   glocal proxy --mqtt-ws 9001 --origin http://localhost:3000 --logins logins --devices devices
 
-NATS: whoever reaches the port acts as this client: on loopback, every user of this machine. Any
-other address needs a password, which clients send as their password with any user, or as their
-token.
-Nothing between a client and the proxy is encrypted.
+NATS: anyone who reaches the port acts as this client. On loopback, that is every user of this
+machine. Any other address requires a password, which clients send with any user name, or as their
+token. Traffic between a client and the proxy is not encrypted.
 
-MQTT: each login acts as the client in the folder of its name, and the proxy renews these
-certificates.
-It then opens no port for NATS. The package has a service: systemctl enable --now glocal-proxy@NAME
+MQTT: each login acts as the client whose folder has the login's name. The proxy renews these
+clients' certificates, and opens no NATS port.
+The package has a service: systemctl enable --now glocal-proxy@NAME
 
 SIGHUP makes the proxy read its files again.";
 

@@ -29,15 +29,15 @@ Examples:
   glocal pub logs.web --lines --raw < log            also empty lines, and every byte of each line
   glocal pub images.new --file cat.png --class bulk --ack
   glocal pub load.test 'message {{\x1b[0mn}}' --count 100000 --rate 20000/s
-  glocal pub --topic orders/press-7 'speed 40'       a topic of MQTT
+  glocal pub --topic orders/press-7 'speed 40'       an MQTT topic
   glocal pub orders.new hi -H trace=42 --reply orders.answers
   glocal pub orders.new hi --to lab/anna             only anna can read it, with 'sub --open'
 
 '{{\x1b[0mn}}' in subject and payload is the message's number when --count is given. The command waits
 until the broker has accepted all messages. If it refuses one, the exit code is 1.
 
-If a broker is out of reach, subscribers in reach still get every message. The exit code is 1 if a
-message has missed its stream or all its subscribers. Otherwise there is a warning.";
+If a broker is unreachable, the reachable subscribers still get every message. The exit code is 1 if
+a message has missed its stream or all its subscribers. Otherwise the command prints a warning.";
 
 const MAY_ARRIVE: &str =
     "messages that were sent may have arrived, or may still arrive; a repetition can deliver them twice";
@@ -60,13 +60,13 @@ pub(crate) struct Args {
     subject: Option<String>,
     /// Payload; standard input by default.
     payload: Option<String>,
-    /// Topic of MQTT, in place of the subject.
+    /// MQTT topic, in place of the subject.
     #[arg(long, value_name = "TOPIC", value_parser = topic::name, conflicts_with = "payload")]
     topic: Option<String>,
     /// Publishes the contents of a file.
     #[arg(short, long, value_name = "PATH", conflicts_with_all = ["payload", "lines"])]
     file: Option<PathBuf>,
-    /// Publishes each line of standard input that is not empty, without a byte order mark and CR.
+    /// Publishes each non-empty line of standard input, and strips a byte order mark and CR.
     #[arg(short, long, conflicts_with_all = ["payload", "count"])]
     lines: bool,
     /// With --lines: keeps empty lines, and every byte except the line feeds.

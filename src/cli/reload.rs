@@ -19,10 +19,10 @@ Examples:
   glocal reload --state-dir state
   glocal reload --state-dir state --json | jq .changed
 
-The broker applies changes to these keys: {}.
+The broker applies changes to these settings: {}.
 
-Other keys need a restart: if one of them has changed, the command lists it, and no change to the
-configuration is applied. A bundle is applied if it is newer and its signature is valid.
+Other settings need a restart: if one of them has changed, the command lists it, and no change to
+the configuration is applied. A bundle is applied if it is newer and its signature is valid.
 
 Exit codes: 0 all changes were applied, 1 some were not, 2 wrong usage.",
         keys.join(", ")
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     broker: Broker,
 
-    /// Prints the answer as JSON.
+    /// Prints the result as JSON.
     #[arg(long)]
     json: bool,
 }

@@ -19,15 +19,16 @@ use super::sealing::{OpenArgs, check_size};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal reply health ok                        always the same answer
+  glocal reply health ok                        always the same reply
   glocal reply echo --echo                      the request itself
   glocal reply time.now --command date          a command's output; the request is its input
-  glocal reply jobs done --queue workers        one of the group answers
-  glocal reply once hi --count 1                exits after one answer
-  glocal reply door opened --open               only sealed requests; the answers are sealed, too
+  glocal reply jobs done --queue workers        one member of the group replies
+  glocal reply once hi --count 1                exits after one reply
+  glocal reply door opened --open               only sealed requests; the replies are sealed, too
 
-Commands run by 'sh -c' with GLOCAL_SUBJECT and GLOCAL_SENDER set. Requests are printed as they
-are answered. A line 'subscribed' on standard error says that the broker has confirmed.
+A --command runs in 'sh -c', with GLOCAL_SUBJECT and GLOCAL_SENDER set. Each request is printed when
+its reply is sent. The line 'subscribed' on standard error means that the broker has confirmed the
+subscription.
 With '$SENDER.' before the subject and without --open, GLOCAL_SENDER is <tenant>/<region>/<name>.";
 
 /// Arguments of `glocal reply`.
@@ -37,18 +38,18 @@ With '$SENDER.' before the subject and without --open, GLOCAL_SENDER is <tenant>
 pub(crate) struct Args {
     /// Subject or filter of the requests.
     subject: String,
-    /// Payload of the answers.
+    /// Payload of the replies.
     payload: Option<String>,
-    /// Answers with the request's payload.
+    /// Replies with the request's payload.
     #[arg(long)]
     echo: bool,
-    /// Answers with the output of this shell command.
+    /// Replies with the output of this shell command.
     #[arg(long, value_name = "COMMAND")]
     command: Option<String>,
     /// Queue group to join.
     #[arg(short, long, value_name = "GROUP")]
     queue: Option<String>,
-    /// Exits after this number of answers.
+    /// Exits after this number of replies.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Does not print the requests.

@@ -22,10 +22,11 @@ Examples:
   glocal request echo ping --repeat 1000        prints how long replies took
   glocal request door open --to lab/anna        sealed; only anna's sealed reply counts
 
-After 'no service answers', nobody gets the request. After a timeout, a service may have got it. In
-ctrl and bulk, it may also wait in a queue, such as that of a stored MQTT session, and arrive later.
+The error 'no service answers' means that nobody receives the request. After a timeout, a service
+may have received it. In ctrl and bulk, the request may also wait in a queue, such as that of a
+stored MQTT session, and arrive later.
 
-Exit codes: 0 a reply has come, 1 none has, 2 wrong usage.";
+Exit codes: 0 a reply arrived, 1 no reply arrived, 2 wrong usage.";
 
 /// Arguments of `glocal request`.
 #[derive(Debug, clap::Args)]
@@ -36,7 +37,7 @@ pub(crate) struct Args {
     /// Payload of the request.
     #[arg(default_value = "")]
     payload: String,
-    /// Maximum time for the replies, such as 500ms; a number alone means seconds.
+    /// Maximum time to wait for replies, such as 500ms; a number alone means seconds.
     #[arg(short, long, value_name = "DURATION", default_value = "5", value_parser = seconds)]
     timeout: Duration,
     /// Maximum number of replies to print; one is sufficient for success.
@@ -48,7 +49,7 @@ pub(crate) struct Args {
     /// Prints one JSON object per reply.
     #[arg(long)]
     json: bool,
-    /// Prints the unchanged replies, each followed by a line end.
+    /// Prints the unchanged replies, each followed by a newline.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]

@@ -41,29 +41,29 @@ const EXAMPLES: &str = "\
 Examples:
   glocal revoke --agent acme/plant/press-7
   glocal revoke --agent acme/plant/press-7 --wait 5m   fails unless every broker confirms it
-  glocal revoke --agent 'acme/plant/press-*'      all known names that begin like this
-  glocal revoke --enrolled-by acme/hq/bob         all that this administrator's tokens have enrolled
+  glocal revoke --agent 'acme/plant/press-*'      all known clients with this prefix
+  glocal revoke --enrolled-by acme/hq/bob         all clients that joined with bob's tokens
   glocal revoke --broker plant/b1
   glocal revoke --tenant beta --crl beta.crl      for a tenant with its own CA
 
-Connections end at each broker that has the change, and the holder cannot renew. Open tokens for
-this name, and those that it has made, end, too.
-For a group, the exit code is 1 if the controller may not know all of its clients.
-A revocation cannot be taken back, but the name can join again with a new token.
-Away from the controller's machine, or with --context, an administrator can revoke clients of its
-own tenant.";
+Each broker closes the holder's connections when it receives the change, and the holder cannot
+renew. Open tokens for this identity, and the tokens that it has created, become invalid.
+For a group, the exit code is 1 if the controller may not know all of the group's clients.
+A revocation cannot be undone, but the same identity can join again with a new token.
+On another machine than the controller's, or with --context, an administrator can revoke clients of
+its own tenant.";
 
 /// Arguments of `glocal revoke`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("holder").required(true))]
 pub(crate) struct Args {
-    /// Revokes all certificates that this client has so far. A final '*' stands for all known names that begin like this.
+    /// Revokes all certificates issued to this client so far. A final '*' selects all known clients with this prefix.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
     agent: Option<String>,
     /// Revokes all clients that the tokens of this administrator have enrolled.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
     enrolled_by: Option<String>,
-    /// Revokes all certificates that this broker has so far.
+    /// Revokes all certificates issued to this broker so far.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
     broker: Option<NodeId>,
     /// Tenant whose own CA has signed the CRL.
@@ -72,7 +72,7 @@ pub(crate) struct Args {
     /// Revokes the certificates in this CRL, in PEM or DER.
     #[arg(long, value_name = "FILE", requires = "tenant")]
     crl: Option<PathBuf>,
-    /// Revokes a client even if its name looks like a misspelt one, and does not ask if it is your own.
+    /// Revokes a client even if its name looks misspelt, and does not ask before it revokes your own identity.
     #[arg(long, requires = "agent")]
     force: bool,
     /// Does not ask on a terminal before it revokes several clients.

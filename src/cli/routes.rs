@@ -18,7 +18,7 @@ Examples:
 Every tenant has routes of its own, over the edges that are up and allow it. So it has no route to
 brokers outside its part of the fabric.
 
-Exit codes: 0 the broker answered, 1 it did not, 2 wrong usage.";
+Exit codes: 0 the broker responded, 1 it did not, 2 wrong usage.";
 
 /// Runs the command.
 pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {

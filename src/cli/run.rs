@@ -47,7 +47,7 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "FILE")]
     config: PathBuf,
 
-    /// Sets a key; overrides the environment and the file.
+    /// Overrides a setting of the environment and of the file.
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
     /// Set by the commands that leave a broker in the background.

@@ -49,8 +49,8 @@ pub(crate) struct SealArgs {
 pub(crate) struct OpenArgs {
     /// Subject for which the envelope must be sealed; any by default.
     subject: Option<String>,
-    /// Accepts only the clients in this certificate file, or its CAs' clients of your tenant; repeat for more. The default is your
-    /// tenant under the root.
+    /// Accepts only these senders: the clients in this certificate file, or your tenant's clients that its CAs have
+    /// certified; repeat for more. The default is your tenant's clients under the fabric's root.
     #[arg(long, visible_alias = "signed-by", value_name = "FILE")]
     from: Vec<PathBuf>,
     /// Prints one JSON object with the payload, its subject and its sender.

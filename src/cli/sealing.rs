@@ -119,8 +119,8 @@ pub(crate) struct OpenArgs {
     /// Opens sealed messages, and refuses all others.
     #[arg(long, help_heading = HEADING)]
     open: bool,
-    /// Accepts only the clients in this certificate file, or its CAs' clients of your tenant; repeat for more. The default is your
-    /// tenant under the root.
+    /// Accepts only these senders: the clients in this certificate file, or your tenant's clients that its CAs have
+    /// certified; repeat for more. The default is your tenant's clients under the fabric's root.
     #[arg(long = "from", visible_alias = "signed-by", value_name = "FILE", requires = "open", help_heading = HEADING)]
     signed_by: Vec<PathBuf>,
 }

@@ -22,16 +22,15 @@ const EXAMPLES: &str = "\
 Examples:
   glocal sessions                             all tenants of the broker on this machine
   glocal sessions --context admin             all brokers of an administrator's tenant
-  glocal sessions --sort backlog              the clients that do not read
+  glocal sessions --sort backlog              the slowest readers first
   glocal sessions --json | jq '.agents[0] | {agent, per_s}'
-  glocal sessions --json | jq '.holders[0]'   the client that holds most in a store of MQTT sessions
+  glocal sessions --json | jq '.holders[0]'   the client that uses most of an MQTT session store
 
-Rates are those of the last second, which the command waits for. Superusers can ask about every
-tenant.
-Brokers that do not answer are named on standard error, and under 'silent' in JSON.
+The command measures rates for one second. Superusers can query every tenant.
+Brokers that do not respond are listed on standard error, and under 'silent' in JSON.
 Rows beyond --limit are counted below the tables, and under 'omitted'.
 
-Exit codes: 0 every broker and store has answered, 1 one has not, 2 wrong usage.";
+Exit codes: 0 every broker and store responded, 1 at least one did not, 2 wrong usage.";
 
 /// Arguments of `glocal sessions`.
 #[derive(Debug, clap::Args)]

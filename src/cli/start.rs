@@ -11,9 +11,9 @@ Examples:
   glocal start                  the broker of 'glocal init' or 'glocal join'
   glocal start --dir plant      the broker in another directory
 
-As root with the package's service, it starts the service. Otherwise the broker runs in the
-background until 'glocal stop', and logs to 'broker.log' in its directory. 'glocal run' keeps a
-broker in the foreground. If the broker is already running, the exit code is 0, too.";
+If you are root and the package's service is installed, the command starts that service. Otherwise
+the broker runs in the background until 'glocal stop', and logs to 'broker.log' in its directory.
+'glocal run' keeps a broker in the foreground. If the broker is already running, the exit code is 0.";
 
 /// Arguments of `glocal start`.
 #[derive(Debug, clap::Args)]

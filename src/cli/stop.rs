@@ -20,8 +20,8 @@ Examples:
   glocal stop                  the broker of 'glocal init' or 'glocal join'
   glocal stop --dir plant      the broker in another directory
 
-The broker tells its clients to leave, as after SIGTERM. Its files stay, for 'glocal start'.
-If the broker does not run, the exit code is 0, too.";
+The broker asks its clients to disconnect, as after SIGTERM. Its files stay, for 'glocal start'.
+If the broker is not running, the exit code is 0.";
 
 /// Maximum wait for the broker's end, which takes `lame_duck_ms` at most.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -47,12 +47,12 @@ Examples:
   glocal stream create orders --queue         a work queue on 'orders' and 'orders.>'
   glocal stream put orders.new 'one coffee'   returns when the message is on disk
   glocal stream pull orders --ack             takes one message and acknowledges it
-  glocal stream dead orders                   lists the messages that the workers gave up
+  glocal stream dead orders                   lists the messages that the workers gave up on
   glocal stream redrive orders                puts them back into the queue
   glocal stream list --site plant             the streams of a site
 
-A tenant's streams are stored at its home: one broker, or a cell of brokers. A site has streams
-of its own, which work while it is cut off. The commands work from any broker.";
+A tenant's streams are stored at its home: one broker, or a cell of brokers. A site has streams of
+its own, which keep working during an outage. The commands work from any broker.";
 
 /// Arguments of `glocal stream`.
 #[derive(Debug, clap::Args)]
@@ -64,7 +64,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Creates or changes a stream, a work queue, a copy or a consumer.
+    /// Creates or changes a stream, a work queue, a mirror, a source or a consumer.
     Create(Remote<create::Args>),
     /// Stores messages, now or at a later time.
     Put(Remote<put::Args>),
@@ -74,9 +74,9 @@ enum Command {
     Pull(Remote<pull::Args>),
     /// Lists the streams of your tenant.
     List(Remote<report::List>),
-    /// Shows a stream, its consumers and the state of its copies.
+    /// Shows a stream, its consumers and the state of its replication.
     Info(Remote<report::Info>),
-    /// Lists the schedules that wait or repeat.
+    /// Lists the pending and the recurring schedules.
     Schedules(Remote<schedules::Args>),
     /// Lists the dead letters of a consumer.
     Dead(Remote<dead::Dead>),
@@ -100,7 +100,7 @@ enum Command {
     Export(operate::Export),
     /// For operators: restores the streams of a tenant from such a file.
     Import(operate::Import),
-    /// For operators: lets a home go on without the streams of a lost store.
+    /// For operators: lets a home continue without the streams of a lost store.
     Confirm(confirm::Args),
     /// For operators: replaces the key of a tenant, or the master key.
     Rotate(operate::Rotate),

@@ -31,11 +31,11 @@ Examples:
   glocal sub 'orders.>' --json | jq -r .payload
   glocal sub alarms --count 1 --timeout 5       exit code 1 without a message within 5 s
   glocal sub 'orders.>' --open                  only messages that are sealed for you
-  glocal sub --topic 'spBv1.0/+/DCMD/#'         a filter of MQTT; prints 'topic payload' lines
+  glocal sub --topic 'spBv1.0/+/DCMD/#'         an MQTT filter; prints 'topic payload' lines
 
-A line 'subscribed' on standard error says that the broker has confirmed: a message published
-from then on is printed. After Ctrl-C or SIGTERM, the command still prints what the broker has
-sent, for at most a second.";
+The line 'subscribed' on standard error means that the broker has confirmed the subscriptions: a
+message published from then on is printed. After Ctrl-C or SIGTERM, the command still prints what
+the broker has sent, for at most a second.";
 
 const WHOAMI: &str = "'glocal whoami' shows the identity that the broker sees";
 
@@ -52,7 +52,7 @@ pub(crate) struct Args {
     /// Filters: '*' matches one token, a final '>' one or more; 'T.<tenant>.<class>.…' names a tenant and class.
     #[arg(required_unless_present = "topic", value_name = "FILTER")]
     filters: Vec<String>,
-    /// Filter of MQTT, with '+' and '#'; repeat for more.
+    /// MQTT topic filter, with '+' and '#'; repeat for more.
     #[arg(long, value_name = "FILTER", value_parser = topic::filter)]
     topic: Vec<Topics>,
     /// Queue group to join.
@@ -67,7 +67,7 @@ pub(crate) struct Args {
     /// Prints one JSON object per message.
     #[arg(long)]
     json: bool,
-    /// Prints the unchanged payloads, each followed by a line end.
+    /// Prints the unchanged payloads, each followed by a newline.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     /// Writes this file after the broker has confirmed the subscriptions.

@@ -44,19 +44,19 @@ mod unwritable;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal tenant example > acme.toml         a commented file to start from
+  glocal tenant example > acme.toml         a commented tenant file to start from
   glocal tenant apply acme.toml --dry-run   what the file would change
-  glocal tenant apply acme.toml             changes it on all brokers
-  glocal tenant show --streams              what is in force, as such a file
+  glocal tenant apply acme.toml             applies it on all brokers
+  glocal tenant show --streams              the current state, as a tenant file
 
-The file has streams ([[stream]]), buckets ([[bucket]]) and consumers ([[consumer]]), with the flags
-of their commands as keys. It also has rules for your clients ([[rule]]), grants to other tenants
-([[grant]]), revocations ([[revocation]]), 'unlisted' and 'owner_only_replies', as in the plan of
-the fabric. For these, you need the certificate of a client that the plan lists under
-'administrators' of its tenant.
+The tenant file declares streams ([[stream]]), buckets ([[bucket]]) and consumers ([[consumer]]).
+Their settings are named after the flags of their commands.
+It also has rules for your clients ([[rule]]), grants to other tenants ([[grant]]), revocations
+([[revocation]]), 'unlisted' and 'owner_only_replies', as in the fabric's plan. To change these, you
+must be a client that the plan lists under the tenant's 'administrators'.
 
-In place of a filter, a rule can name a 'stream' with a 'consumer', or a 'bucket'. It then gives all
-that a program needs to read or write there.";
+In place of a filter, a rule can name a 'stream' with a 'consumer', or a 'bucket'. The rule then
+gives all permissions that an application needs to read or write there.";
 
 /// Maximum time for each answer to a revocation.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,10 +71,10 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Prints a commented file to start from.
+    /// Prints a commented tenant file to start from.
     #[command(after_help = "Examples:\n  glocal tenant example > acme.toml")]
     Example,
-    /// Shows the tenant's rules in force, as a file for 'apply'.
+    /// Shows the tenant's current rules, as a file for 'apply'.
     #[command(after_help = "\
 Examples:
   glocal tenant show > rules.toml
@@ -95,24 +95,25 @@ Examples:
         #[command(flatten)]
         common: Common,
     },
-    /// Makes the streams, buckets and consumers of a file, and replaces the tenant's rules by those of the file.
+    /// Creates or changes the streams, buckets and consumers of a tenant file, and replaces the tenant's rules with the
+    /// file's rules.
     #[command(after_help = "\
 Examples:
   glocal tenant apply rules.toml
   glocal tenant apply rules.toml --wait     fails unless every broker and site confirms it
   glocal tenant apply rules.toml --json | jq .version
 
-Streams, buckets, consumers and their keys stay if the file leaves them out. A file with nothing
-else leaves the rules alone.
-If another administrator has changed the rules since 'show', the file is refused because of its
-line 'base'. Without this line, it replaces every version. Revocations can only be added.")]
+Streams, buckets, consumers and their settings stay if the file leaves them out. A file with only
+streams, buckets and consumers leaves the rules unchanged.
+If another administrator has changed the rules since 'show', the file's 'base' is out of date, and
+the file is refused. Without 'base', the file replaces any version. Revocations can only be added.")]
     Apply {
         /// File with the new rules.
         file: PathBuf,
-        /// Checks the file, shows the changes, and makes none.
+        /// Checks the file and shows the changes, without applying them.
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
-        /// Asks no question: also lowers limits and removes subjects, which can delete messages.
+        /// Does not ask for confirmation, even to lower limits or remove subjects, which can delete messages.
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -128,7 +129,7 @@ line 'base'. Without this line, it replaces every version. Revocations can only 
 
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// Maximum time for each answer, such as 1m; a number alone means seconds.
+    /// Maximum time to wait for each response, such as 1m; a number alone means seconds.
     #[arg(short, long, value_name = "DURATION", default_value = "15", value_parser = seconds)]
     timeout: Duration,
     /// Prints one JSON document.

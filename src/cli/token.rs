@@ -37,7 +37,7 @@ Examples:
   glocal token create --agent 'acme/plant/press-*' --uses 200 --ttl 7d
   glocal token create --broker plant/b1 --host b1.example --tenants acme
   glocal token create --broker plant/b1 --host b1.example --mqtt-port 8883 --site
-                                                              a factory that stores without its link
+                                                              a site, which stores during an outage
   glocal token create --broker ship/b1 --host ship.local --metered
                                                               a broker on a mobile or satellite link
   glocal token create --agent acme/plant/meter-7 --days 730   a device that cannot renew by itself
@@ -62,16 +62,16 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Makes a token, and prints it. For a broker, it also adds the broker and its edge to the fabric.
+    /// Creates a token, and prints it. For a broker, it also adds the broker and its edge to the fabric.
     #[command(after_help = EXAMPLES)]
     Create(Box<CreateArgs>),
-    /// Lists tokens with their states, and the names that they have enrolled.
+    /// Lists tokens with their states, and the identities that joined with them.
     #[command(
         visible_alias = "ls",
         after_help = "Examples:\n  glocal token list\n  glocal token list --json | jq .enrolled"
     )]
     List(Common),
-    /// Ends a token. Those that have joined with it stay; 'glocal revoke' ends them.
+    /// Invalidates a token. Clients and brokers that joined with it stay, until you run 'glocal revoke'.
     #[command(visible_alias = "rm", after_help = "Examples:\n  glocal token delete 3f9a1c07be42")]
     Delete {
         /// Id from 'glocal token list', or the token itself.
@@ -87,7 +87,7 @@ struct CreateArgs {
     /// Name of the client. A final '*' becomes random letters.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "enroll_proxy_port", "is_site", "site_name", "stream_bytes", "cut_off"])]
     agent: Option<String>,
-    /// Name of the broker. A new region is added.
+    /// Name of the broker. Its region is added if it is new.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]
     broker: Option<NodeId>,
     #[command(flatten)]
@@ -105,16 +105,19 @@ struct CreateArgs {
 /// Flags of a new broker and its token.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BrokerArgs {
-    /// Name or address under which clients and brokers dial the broker; repeat for several. Without it, it listens on loopback.
+    /// Name or address at which clients and brokers dial the broker; repeat for several. Without it, the broker listens
+    /// on loopback.
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
-    /// Tenants that the broker serves. They get its region, and cross its edge. In a fabric with one tenant, that one by default.
+    /// Tenants that the broker serves; by default the fabric's only tenant. Each gets the broker's region, and may
+    /// cross its edge.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', alias = "tenant")]
     tenants: Vec<String>,
     /// Broker that the new one dials; the controller by default.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     via: Option<NodeId>,
-    /// Its link is paid by the byte: its edge is quiet while it is idle, and a steady flow of stored messages waits up to 4 s.
+    /// For a link that is billed by the byte: keeps the edge quiet while it is idle, and batches a steady flow of
+    /// stored messages for up to 4 s.
     #[arg(long)]
     metered: bool,
     #[command(flatten)]

@@ -27,9 +27,10 @@ Examples:
   glocal top --context admin --sort cpu        all brokers of an administrator's tenant
   glocal top --json --count 30 > load.jsonl    one line for each report
 
-Keys: Tab changes the list, Left and Right the order, Up and Down the row; q ends.
-Without a terminal, or with --json or --count, it prints one report after the other. It outlasts
-restarts of brokers.
+Keys: Tab switches the list, Left and Right change the sort order, Up and Down select a row, and q
+quits.
+Without a terminal, or with --json or --count, the command prints one report after the other. It
+keeps running when brokers restart.
 With --count, the exit code is 1 if a report is missing, or lacks a broker.";
 
 /// Arguments of `glocal top`.
@@ -41,7 +42,7 @@ pub(crate) struct Args {
     /// Time between two reports, at least 1s; a number alone means seconds.
     #[arg(long, value_name = "DURATION", default_value = "2", value_parser = interval)]
     interval: Duration,
-    /// Ends after this many reports.
+    /// Exits after this many reports.
     #[arg(long, value_name = "REPORTS", value_parser = count)]
     count: Option<u64>,
     #[command(flatten)]

@@ -24,8 +24,8 @@ const EXAMPLES: &str = "\
 Examples:
   glocal trace orders.new                          your own message, across all brokers
   glocal trace orders.new --as plant/press-7       that of another client, for administrators
-  glocal trace --topic readings/press-7            a topic of MQTT
-  glocal trace orders.new --tenant acme            on a broker's machine: the step of this broker
+  glocal trace --topic readings/press-7            an MQTT topic
+  glocal trace orders.new --tenant acme            on a broker's machine: only this broker's hop
   glocal trace orders.new --json | jq '.steps[].stops[]'
 
 Exit codes: 0 the message has a receiver, 1 it has none or the trace has failed, 2 wrong usage.";
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     /// Subject, as its publisher writes it.
     #[arg(required_unless_present = "topic")]
     subject: Option<String>,
-    /// Topic of MQTT, in place of the subject.
+    /// MQTT topic, in place of the subject.
     #[arg(long, value_name = "TOPIC", value_parser = topic::name, conflicts_with = "subject")]
     topic: Option<String>,
     /// Class of the message: live, tele, ctrl or bulk.

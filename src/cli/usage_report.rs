@@ -34,11 +34,11 @@ Examples:
   glocal usage --here                                only this machine's broker; needs no controller
 
 On the controller's machine, you see all tenants. Elsewhere, or with --context, you see your own
-tenant, as its administrator. Days are those of UTC. The figures of today are about a minute old. A
-warning names the brokers that are out of reach.
+tenant, as its administrator. Days are in UTC. Today's figures are about a minute old. A warning
+lists the brokers that are unreachable.
 
-Exit codes: 0 all finished days are complete, 1 days are missing or marked, or the report has
-failed, 2 wrong usage.";
+Exit codes: 0 all past days are complete, 1 days are missing or marked as incomplete, or the report
+has failed, 2 wrong usage.";
 
 /// Number of gaps that the warnings name.
 const GAPS_SHOWN: usize = 20;
@@ -54,7 +54,7 @@ enum Part {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Month, such as 2026-11, or 'last'; the present one by default.
+    /// Month, such as 2026-11, or 'last'; the current one by default.
     #[arg(long, value_name = "MONTH", value_parser = month, conflicts_with_all = ["from", "to"])]
     month: Option<Day>,
     /// First day, such as 2026-11-01.
@@ -63,13 +63,13 @@ pub(crate) struct Args {
     /// Last day; today by default.
     #[arg(long, value_name = "DAY", value_parser = day, requires = "from")]
     to: Option<Day>,
-    /// Divides the usage of each tenant.
+    /// Breaks down each tenant's usage.
     #[arg(long, value_enum, value_name = "PART")]
     by: Option<Part>,
     /// Shows only this tenant.
     #[arg(long)]
     tenant: Option<String>,
-    /// Reads the records of this machine's broker, without the controller's knowledge about tenants and brokers.
+    /// Reads only the usage records of this machine's broker, without the controller's data on tenants and brokers.
     #[arg(long)]
     here: bool,
     /// Prints CSV, for a spreadsheet.

@@ -14,7 +14,8 @@ const VARIABLE: &str = "GLOCAL_BACKUP_KEY";
 /// The flag that names the key.
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyArgs {
-    /// File with the key that encrypts the backup. Without it, the variable GLOCAL_BACKUP_KEY has the key's 64 hexadecimal digits.
+    /// File with the key that encrypts the backup. By default, the key is read from the variable GLOCAL_BACKUP_KEY, as
+    /// 64 hexadecimal digits.
     #[arg(long, value_name = "FILE", value_parser = new_path)]
     pub(super) key_file: Option<PathBuf>,
 }

@@ -21,7 +21,7 @@ use crate::usage;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal restore /mnt/backups --key-file backup.key              the last backup there
+  glocal restore /mnt/backups --key-file backup.key              the newest backup there
   glocal restore /mnt/backups --key-file backup.key --dry-run    only verifies it
   glocal restore /mnt/backups/hq-broker-20260301T020000Z --key-file backup.key
   ssh vault cat hub.backup | glocal restore - --key-file backup.key
@@ -41,12 +41,12 @@ pub(crate) struct Args {
     /// Reads and verifies the whole backup, and restores nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Takes a backup that lacks the streams of some tenants, because their export has failed.
+    /// Accepts a backup that lacks some tenants' streams, because their export failed.
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
     installation: DirArgs,
-    /// File that gets the configuration; by default, the one that 'glocal start' uses.
+    /// File to write the configuration to; by default, the one that 'glocal start' uses.
     #[arg(short, long, value_name = "FILE", value_parser = new_path)]
     config: Option<PathBuf>,
     /// Prints the result as JSON.

@@ -31,20 +31,21 @@ Examples:
   glocal backup /mnt/backups --key-file backup.key --keep 7    verifies it, and deletes older ones
   glocal backup - --key-file backup.key | ssh vault 'cat > hub.backup'
 
-A backup has the broker's configuration, keys and streams, and at a controller the fabric without
-the root's key. A missing key file is created. Keep a copy of it elsewhere, apart from the backups.
-If the store is damaged, the backup has the rest, and the exit code is 1.";
+A backup contains the broker's configuration, keys and streams. A controller's backup also contains
+the fabric's files, except the root's private key.
+A missing key file is created. Keep a copy of it elsewhere, apart from the backups.
+If the store is damaged, the backup contains everything else, and the exit code is 1.";
 
 /// Arguments of `glocal backup`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Directory that gets the backup as a new directory, or '-' for standard output.
+    /// Directory in which the backup is created as a subdirectory, or '-' for standard output.
     #[arg(value_name = "DIR", value_parser = new_path)]
     to: PathBuf,
     #[command(flatten)]
     key: KeyArgs,
-    /// Reads the new backup again, and then deletes all but this number of the broker's backups in DIR.
+    /// Verifies the new backup, and then keeps only the broker's newest N backups in DIR.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
     #[command(flatten)]

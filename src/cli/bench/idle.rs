@@ -23,7 +23,7 @@ Examples:
 
 With --pid, on Linux, the command measures the growth of the broker's resident memory, and its CPU
 time while the sessions are idle. Restart the broker before each run, because it reuses memory, and
-do not use it otherwise.
+give it no other load.
 Many sessions need a high 'ulimit -n' for both processes.";
 
 const HINT: &str = "the broker, the tenant or 'ulimit -n' may allow fewer sessions";
@@ -32,10 +32,10 @@ const HINT: &str = "the broker, the tenant or 'ulimit -n' may allow fewer sessio
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Sessions.
+    /// Number of sessions.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=i64::from(BENCH_SESSIONS_MAX)))]
     sessions: u32,
-    /// Time to hold them, such as 30s.
+    /// Time to keep the sessions open, such as 30s.
     #[arg(long, value_name = "DURATION", default_value = "10", value_parser = seconds)]
     hold: Duration,
     /// The broker's process on this machine.

@@ -38,7 +38,7 @@ pub(crate) struct Args {
     /// Messages of one size in one round.
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
     /// Maximum number of messages in flight; fewer when they are large.

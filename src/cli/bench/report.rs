@@ -18,7 +18,7 @@ pub(crate) struct ReportArgs {
     /// Prints one JSON object; its keys name their units.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Reports progress on standard error even if it is no terminal.
+    /// Reports progress on standard error even if it is not a terminal.
     #[arg(long)]
     pub(crate) progress: bool,
 }
@@ -27,7 +27,7 @@ pub(crate) struct ReportArgs {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Output")]
 pub(crate) struct CpuArgs {
-    /// Process on this machine to report the CPU of; repeat for more.
+    /// Process on this machine whose CPU time is reported; repeat for more.
     #[arg(long = "broker-pid", value_name = "NAME=PID", value_parser = named_process)]
     pub(crate) brokers: Vec<(String, u32)>,
 }

@@ -27,7 +27,7 @@ Examples:
   glocal bench request --subject time.now --in-flight 16 --json
 
 With --rate, latencies count from the scheduled time of the request. Without --subject, the command
-answers its own requests.";
+replies to its own requests.";
 
 /// Duration of a run without --requests and --duration.
 const DURATION: Duration = Duration::from_secs(10);
@@ -39,22 +39,22 @@ pub(crate) struct Args {
     /// The saved context of the responder; by default it connects as the requester does.
     #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
     to: Option<String>,
-    /// Sends requests to the existing responders of this subject, and answers none itself.
+    /// Sends requests to the existing responders of this subject, and starts no responder of its own.
     #[arg(long, value_name = "SUBJECT", conflicts_with = "to")]
     subject: Option<String>,
-    /// Bytes of requests, and of replies if this program answers.
+    /// Bytes of each request, and of each reply from the command's own responder.
     #[arg(long, value_name = "BYTES", default_value = "256", value_parser = report::size)]
     size: usize,
-    /// Requests.
+    /// Number of requests.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=u64::from(BENCH_FLOW_MESSAGES_MAX)))]
     requests: Option<u64>,
     /// Time to send requests; 10s without --requests.
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     duration: Option<Duration>,
-    /// Requests per second, even if earlier ones are not answered.
+    /// Requests per second, even if earlier ones have no reply yet.
     #[arg(long, value_name = "N/s", value_parser = publish::rate, conflicts_with = "in_flight")]
     rate: Option<f64>,
-    /// Requests in flight; each one starts when an earlier one is answered.
+    /// Requests in flight; each reply starts the next request.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
     /// Time to wait for a reply, such as 500ms.

@@ -27,9 +27,10 @@ Examples:
   glocal bench sub 'bench.>' --duration 30 --json
   glocal bench sub --count 1000 --duration 10 --ready-file /tmp/ready
 
-Payloads of 'glocal bench pub' carry numbers and times: gaps between the numbers of each publisher
-are counted, and latencies are true where publisher and subscriber share a clock. It ends at
---count, after --duration or at Ctrl-C; fewer than --count is exit code 1.";
+Payloads of 'glocal bench pub' carry numbers and timestamps. The command counts the gaps in each
+publisher's numbers. Latencies are accurate only if publisher and subscriber share a clock.
+The command exits at --count, after --duration or at Ctrl-C. If fewer than --count messages have
+arrived, the exit code is 1.";
 
 /// Arguments of `glocal bench sub`.
 #[derive(Debug, clap::Args)]
@@ -38,10 +39,10 @@ pub(crate) struct Args {
     /// The filter.
     #[arg(default_value = "bench.pub")]
     filter: String,
-    /// Ends after this many messages.
+    /// Exits after this many messages.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Ends after this many seconds.
+    /// Exits after this many seconds.
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     duration: Option<Duration>,
     /// Writes this file when the subscription is active.

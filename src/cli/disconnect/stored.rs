@@ -20,13 +20,14 @@ use crate::usage;
 /// Flags that name stored sessions.
 #[derive(Debug, clap::Args)]
 pub(super) struct Flags {
-    /// Ends stored MQTT sessions of this client instead. One without a name is TENANT/UID, with the uid of 'glocal sessions --json'.
+    /// Deletes stored MQTT sessions of this client instead. For a client without a name, give TENANT/UID, with the uid
+    /// from 'glocal sessions --json'.
     #[arg(long, value_name = "TENANT/REGION/NAME", value_parser = client)]
     stored: Option<Client>,
     /// Client id of the stored session.
     #[arg(long, value_name = "ID", requires = "stored", value_parser = client_id)]
     client_id: Option<String>,
-    /// Ends all stored sessions of the client.
+    /// Deletes all stored sessions of the client.
     #[arg(long, requires = "stored", conflicts_with = "client_id")]
     all: bool,
     /// Asks only the store of this broker. Without it, a context asks all stores of the tenant.

@@ -30,10 +30,10 @@ Examples:
 
 Run it on the machine of the re-signer, and restart that broker afterwards. Keys, streams and
 connections stay.
-Each certificate of the plan is issued again with the controller's address. Copy it one last time;
-then it renews by itself.")]
+Each certificate of the plan is issued again with the controller's address. Copy the certificates to
+their machines one last time; after that, they are renewed automatically.")]
 pub(super) struct Args {
-    /// File of the plan. The controller gets a copy, which is the plan from then on.
+    /// File of the plan. The controller keeps a copy, and uses only that copy from then on.
     plan: PathBuf,
     /// Output directory of the last apply. The broker must be able to write there.
     #[arg(long, value_name = "DIR")]

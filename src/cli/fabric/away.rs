@@ -18,18 +18,18 @@ use crate::{output, units};
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal fabric away             shows the longest cut, and its price
-  glocal fabric away 60 --wait   brokers may be cut off for 60 days
+  glocal fabric away             shows the longest allowed outage, and the trade-off
+  glocal fabric away 60 --wait   brokers may be disconnected for 60 days
   glocal fabric away --off       returns to the default
   glocal fabric away --grace-period 5m
                                  shorter outages do not fail 'glocal status --check'
   glocal fabric away 30 --grace-period '3 weeks' --broker ship/b1
                                  this ship may be at sea for three weeks without an alarm
 
-The bundle and all new certificates then last long enough, even if a cut begins just before their
-renewal. Brokers renew at once.
-Clients do so at their usual time, or with 'glocal renew --force'. The price: no revocation reaches
-a broker that is cut off.
+The bundle and all new certificates then stay valid for long enough, even if an outage begins just
+before their renewal. Brokers renew at once. Clients renew at their usual time, or with 'glocal
+renew --force'.
+The trade-off: revocations do not reach a broker while it is disconnected.
 With copied files, set 'away_days' in the plan, and use 'glocal fabric apply --out DIR --renew'.";
 
 /// Arguments of `glocal fabric away`.
@@ -37,13 +37,13 @@ With copied files, set 'away_days' in the plan, and use 'glocal fabric apply --o
 #[command(after_help = EXAMPLES)]
 #[command(group = clap::ArgGroup::new("period").args(["grace_period", "off"]))]
 pub(super) struct Args {
-    /// Longest cut, from 1 to 240 days. It applies to all brokers.
+    /// Longest allowed outage, from 1 to 240 days. It applies to all brokers.
     #[arg(value_name = "DAYS", value_parser = units::away)]
     away: Option<Away>,
-    /// Removes the setting, or with --broker that broker's own grace period. Certificates that exist keep their dates.
+    /// Removes the setting, or with --broker that broker's own grace period. Existing certificates keep their dates.
     #[arg(long, conflicts_with = "away")]
     off: bool,
-    /// Time for which a broker may be out of reach before that is a problem. It must fit DAYS.
+    /// Time for which a broker may be unreachable before that is reported as a problem; at most DAYS.
     #[arg(long, value_name = "DURATION", value_parser = units::grace_period)]
     grace_period: Option<u32>,
     /// Changes the grace period of only this broker.

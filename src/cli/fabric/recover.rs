@@ -16,8 +16,8 @@ Examples:
   glocal fabric recover --above bundle.glocal
                                           from the file of a broker that cannot reach the controller
 
-It only changes plan.toml. Check what it lists, and then run 'glocal fabric apply'.
-Revocations, and the rules that administrators have changed, come back by themselves.";
+The command changes only plan.toml. Review its output, and then run 'glocal fabric apply'.
+Revocations, and the rules that administrators have changed, are recovered automatically.";
 
 /// Arguments of `glocal fabric recover`.
 #[derive(Debug, clap::Args)]

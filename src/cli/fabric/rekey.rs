@@ -32,12 +32,12 @@ Examples:
   glocal fabric rekey --root-key /media/safe/root.key          new CAs and bundle keys
   glocal fabric rekey --root --root-key /media/safe/root.key --new-root-key /media/safe/root-2.key
   glocal fabric rekey --status                                 who still has an old certificate
-  glocal fabric rekey --finish                                 ends the old CAs
+  glocal fabric rekey --finish                                 retires the old CAs
   glocal fabric rekey --finish --force --stolen                after a break-in
 
-Until --finish, old and new certificates work. Brokers follow within seconds, and clients with
+Until --finish, both old and new certificates work. Brokers switch within seconds, and clients with
 'glocal renew' or within an hour.
-Only --root makes clients distrust a stolen CA. An interrupted command continues when you repeat it.
+Only --root makes clients distrust a stolen CA. If the command is interrupted, run it again.
 After a break-in at the controller, follow the steps in docs/operate/keys.md.";
 
 /// Arguments of `glocal fabric rekey`.
@@ -51,19 +51,20 @@ pub(super) struct Args {
     /// File for the new root's private key, in place of 'fabric/root/root.key'. A key that is already in it is used.
     #[arg(long, value_name = "FILE", requires = "root")]
     new_root_key: Option<PathBuf>,
-    /// Lists the brokers and clients that have not followed the last rekey.
+    /// Lists the brokers and clients that have not switched to the new CAs yet.
     #[arg(long, conflicts_with_all = ["finish", "wait"])]
     status: bool,
-    /// Ends the old CAs, and the old root. Refuses while anybody would be locked out.
+    /// Retires the old CAs and the old root. Fails if that would lock out a broker or a client.
     #[arg(long)]
     finish: bool,
     /// Finishes anyway. Machines that joined with a token catch up when they next reach the controller.
     #[arg(long, requires = "finish")]
     force: bool,
-    /// A thief may have had the old CAs: also ends their stored MQTT sessions, and drops their waiting messages and wills.
+    /// Treats the old CAs as stolen: also deletes their clients' stored MQTT sessions, with the queued messages and
+    /// wills.
     #[arg(long, requires = "finish")]
     stolen: bool,
-    /// Does not ask on a terminal.
+    /// Does not ask for confirmation on a terminal.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

@@ -45,7 +45,8 @@ pub(super) struct Common {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Add {
-    /// Adds a tenant, or further regions, brokers, administrators or CAs to one. The edges between its brokers carry it.
+    /// Adds a tenant, or adds regions, brokers, administrators or CAs to a tenant. The edges between the tenant's
+    /// brokers then carry it.
     #[command(after_help = "\
 Examples:
   glocal fabric add tenant beta --regions hq,plant --administrators hq/boss
@@ -55,12 +56,13 @@ Examples:
     Tenant(TenantArgs),
     /// Adds an edge. For an existing one, adds tenants or changes its rates.
     Edge(edge::Args),
-    /// Lets a further broker store streams of a tenant, also while it is cut off; or changes the quotas of such a site.
+    /// Adds a site: a further broker that stores a tenant's streams, even during an outage. For an existing site,
+    /// changes its quotas.
     Site(site::Args),
     /// Adds a broker and prints its token, as 'glocal token create --broker' does.
     #[command(after_help = "Examples:\n  glocal fabric add broker plant/b1 --host b1.example --tenants acme")]
     Broker {
-        /// Name of the broker. A new region is added.
+        /// Name of the broker. Its region is added if it is new.
         #[arg(value_name = "REGION/NAME", value_parser = node_name)]
         name: NodeId,
         #[command(flatten)]
@@ -77,10 +79,10 @@ pub(super) struct TenantArgs {
     /// Regions of its clients; the controller's region by default.
     #[arg(long, value_name = "REGION", value_delimiter = ',', value_parser = label_name, alias = "region")]
     regions: Vec<Label>,
-    /// The only brokers of these regions that get it, besides the controller; all by default.
+    /// Brokers of these regions that serve the tenant, besides the controller; all by default.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     brokers: Vec<NodeId>,
-    /// Clients that may make tokens, revoke, and change the tenant's rules.
+    /// Clients that may create tokens, revoke clients, and change the tenant's rules.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     administrators: Vec<NodeId>,
     /// Broker that stores its streams, or one broker of a cell; by default the controller, or another broker of its regions.
@@ -107,21 +109,22 @@ Examples:
   glocal fabric remove site beta plant                   waits until the home has its messages
   glocal fabric remove region plant                      a closed site, with its brokers and clients
 
-The certificates of a tenant or a broker end for good, even if you add it again. So do the grants to
-a tenant, and the certificates of a region's clients. Stored messages stay at their home or site.")]
+The certificates of a removed tenant or broker are revoked permanently, even if you add it again. So
+are the grants to a removed tenant, and the certificates of a removed region's clients. Stored
+messages stay at their home or site.")]
 pub(super) struct RemoveArgs {
     /// Kind of the thing to remove.
     #[arg(value_parser = ["tenant", "broker", "edge", "site", "region"])]
     kind: String,
-    /// Its name. For an edge, also the first of its two brokers. For a site, its tenant.
+    /// Its name. For an edge, you can give the first of its two brokers instead. For a site, give its tenant.
     name: String,
     /// The second broker of an edge, or the name of a site.
     #[arg(value_name = "BROKER|SITE")]
     second: Option<String>,
-    /// Does not ask on a terminal.
+    /// Does not ask for confirmation on a terminal.
     #[arg(short, long)]
     yes: bool,
-    /// Removes a site or a region although messages may be left there.
+    /// Removes a site or a region even if it may still hold messages that the home lacks.
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -25,8 +25,8 @@ Examples:
   glocal fabric seal acme --rotate     a new key for the same members
   glocal fabric seal acme --off
 
-Only members take the tenant's clients, and its home must be one of them. Switching on or off
-interrupts the tenant briefly.
+Only members accept the tenant's clients, and the tenant's home must be a member. Turning sealing on
+or off interrupts the tenant's traffic briefly.
 The exit code is 1 unless every broker of the tenant has confirmed the change.
 With copied files, set 'sealed_at' in the plan, and use:
   glocal fabric apply --out DIR [--rotate TENANT]";

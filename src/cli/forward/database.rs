@@ -25,10 +25,10 @@ pub(super) struct DatabaseArgs {
     /// CA of the database's certificate, or that certificate itself. TLS needs it, or sslrootcert=system in the URL.
     #[arg(long, value_name = "FILE", help_heading = "Database")]
     database_ca: Option<PathBuf>,
-    /// File whose first line is the role's password. It must not be open to everybody.
+    /// File whose first line is the role's password. It must not be world-readable or world-writable.
     #[arg(long, value_name = "FILE", help_heading = "Database")]
     database_password_file: Option<PathBuf>,
-    /// Certificate for a database that demands one.
+    /// Client certificate, if the database requires one.
     #[arg(long, value_name = "FILE", help_heading = "Database", requires = "database_key")]
     database_cert: Option<PathBuf>,
     /// Key of that certificate.

@@ -35,7 +35,7 @@ pub(super) struct Get {
     /// Revision to print; the latest by default.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
-    /// Prints the unchanged value, without a line end.
+    /// Prints the unchanged value, without a newline.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
 }
@@ -66,7 +66,7 @@ pub(super) struct Keys {
     /// Name of the bucket.
     #[arg(value_parser = name)]
     bucket: String,
-    /// Keys to list: '*' is any word, and a last '>' the rest.
+    /// Keys to list: '*' matches one token, and a final '>' matches the rest.
     #[arg(default_value = ">")]
     filter: String,
 }
@@ -86,7 +86,7 @@ Examples:
   glocal kv history config log.level
   glocal kv history config log.level --json | jq -r .value
 
-A bucket keeps one revision of each key, unless 'glocal kv create --history' says more.")]
+A bucket keeps one revision of each key, unless 'glocal kv create --history' sets a higher number.")]
 pub(super) struct History {
     /// Name of the bucket.
     #[arg(value_parser = name)]
@@ -128,14 +128,14 @@ Examples:
   glocal kv watch config ready --new --count 1   waits for the next change of one key
   glocal kv watch config --from 42               continues after revision 41
 
-The watch begins with the latest revision of each key, also of deleted keys. It waits for a home
-or a broker that restarts, and repeats nothing. It misses only revisions that the bucket has
+The watch begins with the latest revision of each key, including deleted keys. It continues after a
+restart of the home or the broker, without duplicates. It misses only revisions that the bucket has
 deleted meanwhile; a longer --history of the bucket keeps more.")]
 pub(super) struct Watch {
     /// Name of the bucket.
     #[arg(value_parser = name)]
     bucket: String,
-    /// Keys to watch: '*' is any word, and a last '>' the rest.
+    /// Keys to watch: '*' matches one token, and a final '>' matches the rest.
     #[arg(default_value = ">")]
     filter: String,
     /// Prints only later changes.
@@ -144,7 +144,7 @@ pub(super) struct Watch {
     /// First revision to print; 1 prints the whole history.
     #[arg(long, value_name = "REVISION")]
     from: Option<u64>,
-    /// Ends after this number of lines.
+    /// Exits after this number of lines.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 }

@@ -69,7 +69,7 @@ pub(super) async fn put(home: &Home, args: Put) -> anyhow::Result<ExitCode> {
 #[command(after_help = "\
 Examples:
   glocal kv delete config log.level
-  glocal kv delete locks backup --revision 12    gives up a lock, unless another holds it
+  glocal kv delete locks backup --revision 12    releases a lock, unless someone else holds it
   glocal kv delete config --bucket               the bucket with all its keys")]
 pub(super) struct Delete {
     /// Name of the bucket.
@@ -105,7 +105,7 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
 #[command(after_help = "\
 Examples:
   glocal kv purge config db.password
-  glocal kv purge config db.password --ttl 1h --yes    its marker goes after an hour
+  glocal kv purge config db.password --ttl 1h --yes    its marker expires after an hour
 
 A marker without a value stays, so that watchers learn of the deletion.")]
 pub(super) struct Purge {

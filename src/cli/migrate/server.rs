@@ -33,7 +33,7 @@ pub(super) struct ServerArgs {
     /// CAs that may issue the server's certificate (PEM); the system's by default.
     #[arg(long, value_name = "FILE")]
     nats_ca: Option<PathBuf>,
-    /// Certificate that the server demands from clients (PEM).
+    /// Client certificate, if the server requires one (PEM).
     #[arg(long, value_name = "FILE", requires = "nats_key")]
     nats_cert: Option<PathBuf>,
     /// Private key of that certificate (PEM).
@@ -45,7 +45,7 @@ pub(super) struct ServerArgs {
     /// JetStream domain of the streams, such as that of a leaf.
     #[arg(long, value_name = "DOMAIN")]
     nats_domain: Option<String>,
-    /// Size that no message exceeds, with its headers. It lets a large work queue cross the link of a leaf.
+    /// Size of the largest message, with its headers. It lets a large work queue cross the link of a leaf.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     nats_largest_message: Option<u64>,
 }

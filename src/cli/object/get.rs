@@ -26,9 +26,9 @@ Examples:
   glocal object get models small.bin -o /srv/model --force
   glocal object get backups docs.tgz -o - | tar xz
 
-A file appears only when its SHA-256 is right. A pipe gets all but the last chunk before this
-check, so look at the exit code. The command follows links to objects, and waits up to a minute
-for a home or a broker that restarts.")]
+The file appears only after its SHA-256 is verified. A pipe gets all but the last chunk before this
+check, so test the exit code. The command follows links to objects, and waits up to a minute for a
+home or a broker that restarts.")]
 pub(super) struct Args {
     /// Name of the bucket.
     #[arg(value_parser = name)]

@@ -26,9 +26,9 @@ Examples:
   glocal object put models small.bin --name v2/small.bin
   tar cz docs | glocal object put backups --name docs.tgz
 
-The object replaces an earlier one of its name when all its bytes are on disk. Until then, readers
-get the earlier one, and the bucket needs room for both. The command waits up to a minute for a
-home or a broker that restarts.")]
+The object replaces an earlier one with the same name when all its bytes are on disk. Until then,
+readers get the earlier one, and the bucket needs space for both. The command waits up to a minute
+for a home or a broker that restarts.")]
 pub(super) struct Args {
     /// Name of the bucket.
     #[arg(value_parser = name)]

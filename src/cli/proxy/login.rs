@@ -22,23 +22,23 @@ pub(super) enum Command {
 Examples:
   glocal proxy add-login press-7 --logins logins
   glocal proxy add-login --list presses.csv --logins logins > passwords.csv
-  glocal proxy add-login press-7 --logins logins --reset       a new password; ends its connections
+  glocal proxy add-login press-7 --logins logins --reset       a new password; closes connections
 
-It prints NAME,PASSWORD for each new login. The file keeps only hashes. A running proxy reads it
-within two seconds.")]
+The command prints NAME,PASSWORD for each new login. The logins file keeps only hashes. A running
+proxy reloads the file within two seconds.")]
     AddLogin {
         #[command(flatten)]
         logins: Logins,
-        /// Also gives new passwords to names that have one.
+        /// Also replaces the passwords of existing logins.
         #[arg(long)]
         reset: bool,
     },
-    /// Removes logins. A running proxy ends their connections.
+    /// Removes logins. A running proxy closes their connections.
     #[command(after_help = "\
 Examples:
   glocal proxy remove-login press-7 --logins logins
 
-The device's certificate stays valid; 'glocal revoke' ends that.")]
+The device's certificate stays valid until you revoke it with 'glocal revoke'.")]
     RemoveLogin {
         #[command(flatten)]
         logins: Logins,

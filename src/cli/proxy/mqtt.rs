@@ -50,7 +50,8 @@ pub(super) struct Args {
     /// Directory with a folder for each login, from 'glocal enrol'.
     #[arg(long, value_name = "DIR", requires = "ports")]
     devices: Option<PathBuf>,
-    /// MQTT port of the broker; by default the only one of the devices' region. A further one is dialled if the first is down.
+    /// MQTT address of the broker; by default that of the only broker in the devices' region. Further addresses are
+    /// dialled if the first is down.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = broker, requires = "ports")]
     broker: Vec<Address>,
     /// Certificate chain of the TLS ports (PEM), from any CA that the devices trust.

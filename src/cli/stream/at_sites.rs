@@ -26,14 +26,15 @@ const CURRENT: &str = "current";
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(id = "sites")]
 pub(crate) struct Args {
-    /// Keeps it at every present and future site. Each site stores a stream's messages, and the home collects them; each site has a
-    /// mirror of a bucket. With --site and --update, the site's own one joins.
+    /// Creates it at every present and future site. For a stream, each site stores its own messages, and the home
+    /// collects them. For a bucket, each site has a mirror. With --site and --update, the home takes over the
+    /// management of that site's existing stream or bucket.
     #[arg(long)]
     at_sites: bool,
-    /// With --update: gives it to no further site. The sites keep what they have.
+    /// With --update: stops creating it at new sites. Existing sites keep what they have.
     #[arg(long, requires = "update", conflicts_with = "at_sites")]
     no_at_sites: bool,
-    /// Waits until every site has the settings, and fails if one has not after this time; 1m without a value.
+    /// Waits until every site has the settings, and fails after this time; 1m without a value.
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "1m", value_parser = seconds, conflicts_with = "no_at_sites")]
     wait: Option<Duration>,
 }

@@ -30,7 +30,7 @@ pub(super) struct Init {
     /// Configuration file of a broker with `stream_store`.
     #[arg(short, long, value_name = "FILE")]
     config: PathBuf,
-    /// Sets a key, as in `glocal run`.
+    /// Overrides a setting, as in `glocal run`.
     #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
     define: Vec<(String, String)>,
     /// Prints the result as JSON.

@@ -16,7 +16,7 @@ use crate::socket::{self, Received};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  glocal stream confirm --state-dir state        all tenants go on without their earlier streams
+  glocal stream confirm --state-dir state        all tenants continue without their lost streams
   glocal stream confirm acme --state-dir state
 
 A home that has lost its store warns in 'glocal status' until you have imported or confirmed each

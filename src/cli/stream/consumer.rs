@@ -69,11 +69,11 @@ Examples:
   glocal stream seek events 1 --consumer audit    reads the whole log again
   glocal stream seek orders                       goes back to the first unacknowledged message
 
-All leases of the consumer end.")]
+All leases of the consumer are cancelled.")]
 pub(super) struct Seek {
     #[command(flatten)]
     choice: Choice,
-    /// Sequence of the next message; by default the first one that is not acknowledged.
+    /// Sequence number of the next message; by default the first one that is not acknowledged.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     sequence: Option<u64>,
 }
@@ -102,7 +102,7 @@ pub(super) struct Pause {
     /// Length of the pause, such as 10m.
     #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     length: Option<u64>,
-    /// Ends the pause.
+    /// Resumes the deliveries.
     #[arg(long, conflicts_with = "length")]
     resume: bool,
 }

@@ -31,7 +31,7 @@ Examples:
   glocal stream create events --consumer audit  adds a reader to this log
   glocal stream create intake --sender          records who has written each message
   glocal stream create events --max-age 30d --update   changes one setting
-  glocal stream create telemetry --topic '+/telemetry'   stores topics of MQTT
+  glocal stream create telemetry --topic '+/telemetry'   stores MQTT topics
   glocal stream create readings --at-sites      each site stores its own, and the home collects them
   glocal stream create readings --site plant    a log that the site keeps itself
   glocal stream create readings --source readings@plant   collects it at the home
@@ -44,8 +44,9 @@ A work queue deletes acknowledged messages, and refuses new ones when it is full
 consumer 'workers' and the stream '<STREAM>-dead' for dead letters. A full log deletes its oldest
 messages. Scheduled messages wait under '<STREAM>-scheduled.>'.
 
-A copy catches up by itself after a cut. Its origin need not exist yet. An origin without '@SITE' is
-in the store of the copy. 'glocal stream info' shows the state of each copy.";
+Replication catches up automatically after an outage. The origin of a source or a mirror need not
+exist yet. An origin without '@SITE' is in the same store as the new stream. 'glocal stream info'
+shows the state of replication.";
 
 /// Arguments of `glocal stream create`.
 #[derive(Debug, clap::Args)]
@@ -59,7 +60,7 @@ pub(super) struct Args {
     update: bool,
     #[command(flatten)]
     given: Flags<Given>,
-    /// With --queue: makes no consumer. A source can collect only the jobs that no consumer takes.
+    /// With --queue: creates no consumer. A source can collect only the jobs that no consumer takes.
     #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "filter-topic", "lease", "deliveries", "ordered", "sync"])]
     no_consumer: bool,
     #[command(flatten)]

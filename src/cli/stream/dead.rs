@@ -22,11 +22,11 @@ use crate::output::{complain, counted};
 Examples:
   glocal stream dead orders
   glocal stream dead orders --json | jq -r .reason
-  glocal stream dead readings --quarantine            messages of sites that were set aside
+  glocal stream dead readings --quarantine            quarantined messages from sites
   glocal stream purge orders-dead                     deletes the dead letters of a work queue
 
-If there are more than --count, a note says how many, and so does 'omitted' in the last object of
---json. With --quarantine, that object has 'more' instead.")]
+If there are more than --count messages, a note gives the number left out, as does 'omitted' in the
+last object of --json. With --quarantine, that object has 'more' instead.")]
 pub(super) struct Dead {
     #[command(flatten)]
     choice: Choice,
@@ -116,10 +116,10 @@ fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
 #[command(after_help = "\
 Examples:
   glocal stream redrive orders
-  glocal stream redrive readings --quarantine   releases the messages that the stream now takes
+  glocal stream redrive readings --quarantine   releases the messages that the stream now accepts
 
-Each message gets all its deliveries again. If several consumers share one stream for dead letters,
-the letters of all of them go back.")]
+Each message's delivery count starts again. If several consumers share one dead-letter stream, the
+dead letters of all of them are delivered again.")]
 pub(super) struct Redrive {
     #[command(flatten)]
     choice: Choice,

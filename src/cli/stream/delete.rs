@@ -19,7 +19,7 @@ use crate::output::counted;
 Examples:
   glocal stream purge orders                          deletes all messages; consumers stay
   glocal stream purge events --subject 'events.test.>'
-  glocal stream purge readings --quarantine           deletes only what was set aside
+  glocal stream purge readings --quarantine           deletes only the quarantined messages
   glocal stream purge events --keep 1000 --yes")]
 pub(super) struct Purge {
     /// Name of the stream.
@@ -28,13 +28,13 @@ pub(super) struct Purge {
     /// Deletes only messages that match this filter.
     #[arg(long, value_name = "FILTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     subject: Option<String>,
-    /// Deletes only messages before this sequence.
+    /// Deletes only messages before this sequence number.
     #[arg(long, value_name = "SEQUENCE", value_parser = clap::value_parser!(u64).range(1..))]
     before: Option<u64>,
     /// Keeps this number of newest messages.
     #[arg(long, value_name = "N", conflicts_with = "before")]
     keep: Option<u64>,
-    /// Deletes the messages of sites that the stream has set aside, and none of the stream itself.
+    /// Deletes the quarantined messages from sites, and no message of the stream itself.
     #[arg(long, conflicts_with_all = ["before", "keep"])]
     quarantine: bool,
     /// With --quarantine: only the messages of this site.

@@ -21,7 +21,7 @@ Examples:
   glocal stream get events --follow                       also waits for new messages
   glocal stream get events --from 100 --count 10
   glocal stream get events --last --subject events.door   the newest message of a subject
-  glocal stream get readings --json | jq .origin          identity, site and time of the first store
+  glocal stream get readings --json | jq .origin          identity, and where and when first stored
   glocal stream get images 7 --raw > cat.png
   glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
 
@@ -36,7 +36,7 @@ pub(super) struct Args {
     /// Name of the stream.
     #[arg(value_parser = name)]
     stream: String,
-    /// Sequence of the only message to print; all messages by default.
+    /// Sequence number of the only message to print; all messages by default.
     #[arg(conflicts_with_all = ["subject", "last", "from", "count"])]
     sequence: Option<u64>,
     /// Prints only messages that match this filter.
@@ -45,16 +45,16 @@ pub(super) struct Args {
     /// Prints only the newest message.
     #[arg(long, conflicts_with_all = ["from", "count"])]
     last: bool,
-    /// First sequence to print.
+    /// First sequence number to print.
     #[arg(long, value_name = "SEQUENCE", default_value_t = 1)]
     from: u64,
     /// Maximum number of messages.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Waits for new messages, also through restarts, until you end the command.
+    /// Waits for new messages, even across restarts, until you interrupt the command.
     #[arg(short, long, conflicts_with_all = ["sequence", "last"])]
     follow: bool,
-    /// Prints the unchanged payloads. A line end follows each, unless you ask for one message.
+    /// Prints the unchanged payloads. A newline follows each, unless you ask for one message.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]

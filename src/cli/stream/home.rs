@@ -48,7 +48,8 @@ pub(crate) struct Remote<A: clap::Args> {
     /// Prints JSON: one object per line.
     #[arg(long, display_order = 900)]
     json: bool,
-    /// Maximum time for each answer, such as 1m; a number alone means seconds. By default, 15 s without progress.
+    /// Maximum time to wait for each response, such as 1m; a number alone means seconds. By default, 15 s without
+    /// progress.
     #[arg(short, long, value_name = "DURATION", value_parser = seconds, display_order = 901)]
     timeout: Option<Duration>,
     #[command(flatten)]

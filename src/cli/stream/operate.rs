@@ -27,7 +27,7 @@ use crate::{WithHint, usage};
 pub(super) struct Common {
     #[command(flatten)]
     pub(super) broker: Broker,
-    /// Prints the answer as JSON.
+    /// Prints the result as JSON.
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -192,7 +192,8 @@ pub(super) struct Import {
     /// Replaces all streams that the tenant has at this broker.
     #[arg(long)]
     replace: bool,
-    /// Takes the export of another site of the tenant, or that of the home at a site, or the reverse.
+    /// Accepts an export from another store of the tenant: from another site, from the home at a site, or from a site
+    /// at the home.
     #[arg(long)]
     other_store: bool,
     #[command(flatten)]

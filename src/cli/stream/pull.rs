@@ -32,13 +32,15 @@ Examples:
   glocal stream pull orders --nak --delay 1m        gives the message back for later
   glocal stream pull orders --term 'no such table'  makes it a dead letter
 
-Without --ack, --nak or --term, the message is delivered again when its lease is over, and the
-delivery counts. 'glocal stream get' only looks. Without any message, the exit code is 1.
-With --open, a message that cannot be opened gets no answer, and the exit code is 1, too.
+Without --ack, --nak or --term, the message is delivered again when its lease expires, and this
+delivery counts towards the limit. 'glocal stream get' reads without consuming.
+If no message arrives, the exit code is 1. With --open, a message that cannot be opened stays
+unacknowledged, and the exit code is also 1.
 
-Leases last while the output waits for a slow reader. Feed a worker with --follow: it answers a
-message only when the reader of a pipe has taken it, and gives back the rest when the pipe closes.
-It also waits for a home that is down, and for a broker that restarts.";
+Leases are extended while the output waits for a slow reader. Use --follow to feed a worker through
+a pipe: the command acknowledges or rejects a message only after the worker has read it, and gives
+back the rest when the pipe closes. It also waits for a home that is down, and for a broker that
+restarts.";
 
 /// Longest time in which a batch must be printed for the next one to be larger.
 const QUICK_BATCH: Duration = Duration::from_millis(20);
@@ -58,7 +60,7 @@ pub(super) struct Args {
     /// Time before the next delivery, with --nak.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "nak", conflicts_with_all = ["ack", "term"])]
     delay: Option<u64>,
-    /// Gives each message up. In a work queue, it becomes a dead letter.
+    /// Terminates the delivery of each message. In a work queue, the message becomes a dead letter.
     #[arg(long, value_name = "REASON", group = "answer")]
     term: Option<String>,
     /// Maximum number of messages.
@@ -70,7 +72,7 @@ pub(super) struct Args {
     /// Takes messages until it is interrupted.
     #[arg(short, long, conflicts_with_all = ["count", "wait"])]
     follow: bool,
-    /// Prints the unchanged payloads. A line end follows each, unless you ask for one message.
+    /// Prints the unchanged payloads. A newline follows each, unless you ask for one message.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]

@@ -25,7 +25,7 @@ use crate::sealing::ToArgs;
 const EXAMPLES: &str = "\
 Examples:
   glocal stream put orders.new 'one coffee'
-  glocal stream put orders.new 'one coffee' --id 4711     a repetition is not stored again
+  glocal stream put orders.new 'one coffee' --id 4711     a duplicate is not stored again
   glocal stream put orders.new tea --to lab/anna          only anna can read it
   glocal stream put orders.new --lines < orders.txt       one message per line
   glocal stream put orders.new --lines --raw < log        also empty lines, and every byte
@@ -34,8 +34,8 @@ Examples:
   glocal stream purge orders --subject orders-scheduled.count     cancels this schedule
   glocal stream put readings.oven 210 --site plant        is stored at this site, or nowhere
 
-Each printed line confirms that one message is on a disk. If your broker is a site with a stream for
-the subject, that is the disk of the site, and otherwise that of the home.";
+Each printed line confirms that one message is on disk. If your broker is a site with a stream for
+the subject, the message is on the site's disk. Otherwise it is on the home's disk.";
 
 /// Arguments of `glocal stream put`.
 #[derive(Debug, clap::Args)]
@@ -48,13 +48,13 @@ pub(super) struct Args {
     /// Stores the contents of a file.
     #[arg(short, long, value_name = "PATH", conflicts_with_all = ["payload", "lines"])]
     file: Option<PathBuf>,
-    /// Stores each line of standard input that is not empty, without a byte order mark and CR.
+    /// Stores each non-empty line of standard input, and strips a byte order mark and CR.
     #[arg(short, long, conflicts_with_all = ["payload", "schedule"])]
     lines: bool,
     /// With --lines: keeps empty lines, and every byte except the line feeds.
     #[arg(long, requires = "lines", conflicts_with_all = ["payload", "file", "schedule"])]
     raw: bool,
-    /// Id by which the stream recognises a repeated message. With --lines, the line number is appended.
+    /// Message id, by which the stream detects duplicates. With --lines, the line number is appended.
     #[arg(long)]
     id: Option<String>,
     /// Header of the message; repeat for more.
@@ -66,10 +66,10 @@ pub(super) struct Args {
     /// Schedules the message at a time, such as 2030-01-31T08:00:00Z. A date alone means its start in UTC.
     #[arg(long, value_name = "TIME", value_parser = time, group = "when")]
     at: Option<String>,
-    /// Schedules the message again and again, at this interval.
+    /// Schedules the message repeatedly, at this interval.
     #[arg(long, value_name = "DURATION", value_parser = duration, group = "when")]
     every: Option<u64>,
-    /// Subject under which the schedule waits, and replaces an earlier one. The default is a new subject.
+    /// Subject under which the schedule is stored; an earlier schedule there is replaced. The default is a new subject.
     #[arg(long, value_name = "SUBJECT", requires = "when")]
     schedule: Option<String>,
     #[command(flatten)]

@@ -23,7 +23,7 @@ use crate::output::{complain, counted, escape};
 /// Flags of the commands that otherwise work on the dead letters of a consumer.
 #[derive(Debug, clap::Args)]
 pub(super) struct QuarantineArgs {
-    /// Uses the messages of sites that the stream has set aside, instead of dead letters.
+    /// Uses the stream's quarantined messages from sites, instead of dead letters.
     #[arg(long, conflicts_with = "consumer")]
     quarantine: bool,
     /// With --quarantine: only the messages of this site.

@@ -78,10 +78,11 @@ Examples:
   glocal stream info readings --json | jq '.sources[] | {site, data}'
 
 PENDING messages were never delivered. OPEN messages are delivered and not acknowledged.
-For a source or a mirror, LAG is the number of messages that waited at the last CONTACT. MISSED
-messages were deleted before they were copied. RESTARTS follow a restore of the origin.
-The command also asks each site. One that is full is 'refusing', and one that does not tell is
-'unknown'.")]
+For a source or a mirror, LAG is the number of messages that were waiting at the last CONTACT.
+MISSED messages were deleted before they were replicated. RESTARTS counts how often replication has
+started over, such as after a restore.
+The command also queries each site. A full site is 'refusing', and a site that does not report its
+state is 'unknown'.")]
 pub(super) struct Info {
     /// Name of the stream.
     #[arg(value_parser = name)]
@@ -182,8 +183,8 @@ Examples:
   glocal stream usage
   glocal stream usage --json | jq '.used_bytes / .limits.bytes'
 
-The first row is all that counts for the quota: streams, buckets, retained messages and the queues
-of MQTT sessions.
+The first row is everything that counts towards the quota: streams, buckets, retained messages and
+the queues of MQTT sessions.
 The last four numbers are totals since the tenant's first message.")]
 pub(super) struct Usage {}
 

@@ -19,8 +19,8 @@ Examples:
   glocal stream schedules orders --json | jq -r .target
   glocal stream delete orders --message 7       cancels the schedule with this sequence
 
-A schedule belongs to its stream. It goes on when its author is revoked, but publishes only while
-the rules let the author write the target.")]
+A schedule belongs to its stream. It continues after its author is revoked, but publishes only while
+the rules allow the author to write to the target subject.")]
 pub(super) struct Args {
     /// Name of the stream; all streams by default.
     #[arg(value_parser = name)]

@@ -61,30 +61,30 @@ impl Settings for Given {
                 .flag(
                     "subject",
                     "Subjects to store; repeat for more. The default is the stream's name and all subjects below it, and none for \
-                     a copy",
+                     a mirror or a stream with sources",
                 )
                 .shown(|config| show::list(own_subjects(config))),
             Row::<Self>::new(Form::Topics(add_subjects))
                 .key("topics")
-                .flag("topic", "Topics to store, as a filter of MQTT; repeat for more"),
+                .flag("topic", "MQTT topic filter to store; repeat for more"),
             Row::<Self>::new(Form::Origins(|given, sources| given.sources = Some(sources)))
                 .key("sources")
                 .flag(
                     "source",
                     "Stream to collect, as NAME@SITE or NAME@SITE=FILTER; repeat for more. The site may be 'home', or '*' for all \
-                     sites. With --update, these replace the present sources",
+                     sites. With --update, these replace the current sources",
                 )
-                .off("no-sources", "With --update: ends all sources. The collected messages stay")
-                .under("Copies")
+                .off("no-sources", "With --update: removes all sources. The collected messages stay")
+                .under("Replication")
                 .shown(|config| show::list(at_sites::own_sources(config).map(show_origin))),
             Row::<Self>::new(Form::Origin(|given, origin| given.mirror = Some(origin)))
                 .key("mirror")
                 .flag(
                     "mirror",
-                    "Stream to repeat with its sequences, as NAME@SITE or NAME@SITE=FILTER. A mirror takes no other messages",
+                    "Stream to mirror with its sequence numbers, as NAME@SITE or NAME@SITE=FILTER. A mirror accepts no other messages",
                 )
                 .with(|flag| flag.conflicts_with_all(["source", "no-sources", "subject", "topic", "sender"]))
-                .under("Copies")
+                .under("Replication")
                 .shown(|config| config.mirror.as_ref().map(|origin| quoted(&show_origin(origin)))),
             Row::<Self>::new(Form::Switch(|given, is_on| given.is_queue = Some(is_on)))
                 .key("queue")
@@ -101,7 +101,7 @@ impl Settings for Given {
                     "sender",
                     "Stores the verified tenant, region and name of each new message's sender, as its header Glocal-Sender",
                 )
-                .off("no-sender", "With --update: stores no senders any more. Those of the stored messages stay")
+                .off("no-sender", "With --update: stops storing senders. Stored messages keep theirs")
                 .shown(|config| show::switch(config.metadata.get(SENDER_KEY).is_some_and(|value| value == "true"))),
             Row::<Self>::new(Form::Switch(|given, is_on| given.takes_schedules = Some(is_on)))
                 .key("schedules")
@@ -120,16 +120,16 @@ impl Settings for Given {
                 .shown(|config| config.max_msgs.filter(|max| *max > 0).map(|max| max.to_string())),
             Row::<Self>::new(Form::Period(|given, window| given.limits.duplicate_window = Some(window)))
                 .key("duplicate_window")
-                .flag("duplicate-window", "Time in which a repeated message id is recognised; 2m by default")
+                .flag("duplicate-window", "Time in which a duplicate message id is detected; 2m by default")
                 .shown(|config| show::period(config.duplicate_window.filter(|window| *window != usual_window(config)))),
             Row::<Self>::new(Form::Size(|given, bytes| given.quarantine_bytes = Some(bytes)))
                 .key("quarantine")
                 .flag(
                     "quarantine",
-                    "Sets aside the messages of sites that the stream refuses, up to this size for each site. With 0, the \
+                    "Quarantines replicated messages that the stream refuses, up to this size for each site. With 0, the \
                      default, such a message stops the replication from its site",
                 )
-                .under("Copies")
+                .under("Replication")
                 .shown(|config| show::size(quarantine_bytes(config))),
         ]
     }
@@ -149,7 +149,7 @@ impl Settings for Reader {
                 .shown(|config| show::list(config.filters())),
             Row::<Self>::new(Form::Topics(|given, filters| given.filter.extend(filters)))
                 .key("topics")
-                .flag("filter-topic", "Topics that the consumer reads, as a filter of MQTT; repeat for more"),
+                .flag("filter-topic", "MQTT topic filter that the consumer reads; repeat for more"),
             Row::<Self>::new(Form::Leases(|given, leases| given.lease = leases))
                 .key("lease")
                 .flag("lease", "Time for a worker to acknowledge a message; 30s by default. A list has one time per delivery")
@@ -169,8 +169,8 @@ impl Settings for Reader {
                 .key("sync")
                 .flag(
                     "sync",
-                    "Answers that wait for the disk: 'all' by default, only those to 'acks', or 'none'. After a crash, the last \
-                     two can repeat the deliveries of 100 ms, and 'none' also finished jobs",
+                    "Responses that wait for a disk sync: 'all' by default, only those to 'acks', or 'none'. After a crash, \
+                     'acks' and 'none' can repeat the last 100 ms of deliveries, and 'none' can also repeat finished jobs",
                 )
                 .with(|flag| flag.value_name("ANSWERS"))
                 .shown(|config| config.metadata.get(SYNC_KEY).filter(|sync| *sync != "all").map(|sync| quoted(sync))),

@@ -16,13 +16,13 @@ use crate::units;
 #[derive(Debug, clap::Args)]
 #[group(id = "as_site")]
 pub(super) struct Args {
-    /// Makes the broker a site of its tenants, which stores their messages also without its link.
+    /// Makes the broker a site of its tenants, which stores their messages even during an outage.
     #[arg(long = "site")]
     pub(super) is_site: bool,
     /// Name of the site; the broker's region by default.
     #[arg(long = "as", value_name = "NAME", requires = "is_site", value_parser = site_name)]
     site_name: Option<SiteName>,
-    /// Maximum size of all messages that the site stores for each tenant; 1GiB at first.
+    /// Maximum size of all messages that the site stores for each tenant; 1GiB for a new site.
     #[arg(long, value_name = "SIZE", requires = "is_site", value_parser = units::size)]
     stream_bytes: Option<u64>,
 }

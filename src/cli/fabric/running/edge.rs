@@ -34,10 +34,10 @@ pub(in crate::fabric) struct Args {
     /// Broker that accepts. The other one must reach its UDP port.
     #[arg(value_parser = node_name)]
     accept: NodeId,
-    /// Tenants that may cross the edge. A new edge needs them.
+    /// Tenants that may cross the edge; required for a new edge.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', alias = "tenant")]
     tenants: Vec<String>,
-    /// Its link is paid by the byte, so the edge is quiet while it is idle.
+    /// Keeps the edge quiet while it is idle, for a link that is billed by the byte.
     #[arg(long)]
     metered: bool,
     /// Maximum rate in each direction, such as 2Mbit/s, or 'none'. It replaces both earlier rates.

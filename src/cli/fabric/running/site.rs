@@ -19,8 +19,8 @@ Examples:
   glocal fabric add site acme plant/b1                   the site 'plant', after the broker's region
   glocal fabric add site acme plant/b2 --as hall2 --stream-bytes 20GiB
 
-A site stores the messages that enter at its broker, also while it is cut off from the tenant's
-home.
+A site stores the messages that are published at its broker, even while it is disconnected from the
+tenant's home.
 Run the command again to change its quotas. All brokers of the tenant need release 0.6.0 or later.";
 
 /// Arguments of `glocal fabric add site`.
@@ -35,13 +35,13 @@ pub(in crate::fabric) struct Args {
     /// Name of the site, which NATS clients use as their domain; the broker's region by default.
     #[arg(long = "as", value_name = "NAME", value_parser = site_name)]
     name: Option<SiteName>,
-    /// Maximum size of all messages that the site stores; 1GiB at first.
+    /// Maximum size of all messages that the site stores; 1GiB for a new site.
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     stream_bytes: Option<u64>,
-    /// Maximum number of its streams; 1000 at first.
+    /// Maximum number of streams; 1000 for a new site.
     #[arg(long, value_name = "COUNT")]
     streams_max: Option<u32>,
-    /// Maximum number of its consumers; 10000 at first.
+    /// Maximum number of consumers; 10000 for a new site.
     #[arg(long, value_name = "COUNT")]
     consumers_max: Option<u32>,
     #[command(flatten)]
