@@ -20,7 +20,7 @@ export function problemList({ summary, problems, omitted, notes, notes_omitted }
 
   const isEarly = uptime < EARLY_S;
   const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
-  const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, copies, quotas and certificates are in order.";
+  const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, replication, quotas and certificates are in order.";
   const checked = `${state} No owed message was lost, and no allowed work was refused ${span}.`;
   const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
   const calm = html("div", { class: "heading" }, html("h2", {}, title), fabric);
@@ -83,7 +83,7 @@ export function figures(broker) {
     figure("Certificate valid", left(broker.certificate_ends), ""),
     figure("Bundle valid", left(broker.bundle_ends), ""),
     broker.backup_age_s !== null && figure("Last backup", duration(broker.backup_age_s), "ago"),
-    outlook && figure("Takes sessions in a cut", left(outlook.new_sessions_until), `by its ${outlook.limited_by}`),
+    outlook && figure("Accepts sessions in an outage", left(outlook.new_sessions_until), `by its ${outlook.limited_by}`),
     ...(outlook ? roomFigures(outlook) : []),
   );
 }

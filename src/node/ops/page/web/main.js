@@ -66,7 +66,7 @@ function report(error) {
     lock(error.message);
     return false;
   }
-  const cause = error instanceof Refusal ? `The broker refuses: ${error.message}.` : "The broker does not answer. Does it run, and the tunnel?";
+  const cause = error instanceof Refusal ? `The broker refuses: ${error.message}.` : "The broker does not answer. Check that it runs, and that any SSH tunnel to it is open.";
   notify(shown ? `${cause} These figures are from ${clock(new Date(shown.at))}.` : cause);
   return true;
 }
