@@ -32,53 +32,66 @@ const INTRODUCTION: &str = "\
 <!-- Made from the table in src/node/config/keys.rs.
      After a change there: UPDATE_DOCS=1 cargo test -p glocal-node config -->
 
-A broker reads one file. `glocal check FILE` checks it without opening a port and prints all errors at once, each as
-`file:line: key: message`. `glocal run` refuses the same errors. Unknown and duplicate keys are errors in every table.
+This page lists the settings of a broker. A broker reads them from one configuration file. The
+settings of the whole fabric are in [the plan](plan.md).
 
-**Format.** The name of the file decides, in any letter case. A name that ends in `.ini` or `.properties` means
-[Cresco's form](#crescos-files). Any other file is TOML. The key `format` gives the version of the file's layout. It is 1
-if it is absent, and a release refuses a version that it does not know.
+`glocal check FILE` checks a configuration without opening a port. It prints all errors at once,
+each as `file:line: key: message`. `glocal run` refuses to start with the same errors. An unknown or
+duplicate setting is an error in every table.
 
-**Precedence**, strongest first:
+**Format.** The file name determines the format, in any letter case. A file whose name ends in
+`.ini` or `.properties` has [Cresco's format](#crescos-files). Any other file is TOML. The setting
+`format` gives the version of the file's layout, and is 1 by default. A release refuses a version
+that it does not know.
+
+**Precedence.** A broker takes each setting from the first of these sources that has it:
 
 1. `-D key=value` on the command line;
-2. the environment variable `GLOCAL_<KEY>`, with the key in upper case;
+2. the environment variable `GLOCAL_<KEY>`, with the setting's name in upper case;
 3. the environment variable `CRESCO_<KEY>`;
 4. the file;
-5. the default below.
+5. the default on this page.
 
-A value in the file is checked even if a stronger source replaces it. An unknown `-D` key or `GLOCAL_` variable is an
-error. An unknown `CRESCO_` variable causes only a note, because it may be meant for Cresco. `[[edges]]` can only be
-given in a TOML file.
+The broker checks a value in the file even if another source overrides it. An unknown `-D` setting
+or `GLOCAL_` variable is an error. An unknown `CRESCO_` variable causes only a note, because it may
+be meant for Cresco. Only a TOML file can contain `[[edges]]`.
 
-**Kubernetes** sets variables for each service, such as `GLOCAL_SERVICE_HOST` and `GLOCAL_PORT_32010_TCP` for a service
-named `glocal`. They are ignored. So is any variable that ends in `_PORT` and has a value such as `tcp://10.0.0.11:32010`.
+**Kubernetes** sets environment variables for each service, such as `GLOCAL_SERVICE_HOST` and
+`GLOCAL_PORT_32010_TCP` for a service named `glocal`. The broker ignores these variables. It also
+ignores any variable whose name ends in `_PORT` and whose value looks like `tcp://10.0.0.11:32010`.
 
-**Types.** In a TOML file, values have TOML's types. Everywhere else, all values are text: `true` and `false` (or `1` and
-`0`), decimal numbers, and lists separated by commas (`broker_cross_tenant_sinks`: by commas or semicolons). A TOML file
-may contain lists in this text form, too. All relative paths start at the directory of the file, also on the command line
-and in the environment.
+**Types.** In a TOML file, values have TOML's types. In every other source, values are text. A
+boolean is `true`, `false`, `1` or `0`, and a number is decimal. Commas separate the entries of a
+list, and `broker_cross_tenant_sinks` also accepts semicolons. A TOML file may contain lists in this
+text form too.
 
-**Secrets** are a path or the PEM text itself, and never appear in errors, log lines or the output of `glocal check`. Give either the key or
-its form with `_file`, which is always a path.
+**Paths.** A relative path starts at the directory of the configuration file. This also applies to
+paths on the command line and in the environment.
 
-**The bundle comes first.** The signed bundle determines which CAs may issue which certificates, which edges carry which
-tenants, and which tenants are superusers. A configuration can restrict these permissions. It can extend them in two
-keys only, and only for this broker: `broker_cross_tenant_sinks` and `broker_shared_destinations`.
+**Secrets.** The value of a secret is either a path or the PEM text itself. Each secret also has a
+second setting with the suffix `_file`, whose value is always a path. Use only one of the two
+settings. Secrets never appear in errors, log lines or the output of `glocal check`.
 
-**No hidden gaps.** Settings that would weaken the isolation of tenants without showing it are errors, with the reason.
+**The bundle takes priority.** The bundle holds the fabric's signed rules. It determines which CAs
+may issue which certificates, which edges carry which tenants, and which tenants are superusers. A
+configuration can restrict these permissions. Only two settings can extend them, and only for this
+broker: `broker_cross_tenant_sinks` and `broker_shared_destinations`.
+
+**Unsafe settings are errors.** The broker refuses settings that would silently weaken the isolation
+of tenants, and prints the reason.
 
 ## Encodings
 
-Configurations, plans, tenants' rule files, contexts and PEM files may be in UTF-8 or UTF-16, with or without a byte order
-mark. Lines may end with LF, CRLF or CR. A line that is not UTF-8 is read as Latin-1. In TOML, only comments may be in
-Latin-1, because a wrong guess of the encoding would change a value.
+Configurations, plans, tenant files, contexts and PEM files may be encoded in UTF-8 or UTF-16, with
+or without a byte order mark. Lines may end with LF, CRLF or CR. Glocal reads a line that is not
+valid UTF-8 as Latin-1. In TOML, only comments may be in Latin-1, because a wrongly guessed encoding
+would change a value.
 
 ## Sizes, durations and times
 
-Configurations, plans and flags accept the same forms. In TOML, a value with a unit needs quotes.
+Configurations, plans and flags accept the same notation. In TOML, a value with a unit needs quotes.
 
-| value | examples | a number alone | refused as ambiguous |
+| value | examples | a plain number means | refused as ambiguous |
 | --- | --- | --- | --- |
 | size | `10 GB` (`kB` to `PB`, powers of 1000), `1.5 GiB` (`KiB` to `PiB`, or `Ki` to `Pi`, powers of 1024) | bytes | `10G`, `10 Gb`, `1,5 GB` |
 | size per second | a size, or `10 MB/s` | bytes per second | the same |
@@ -88,47 +101,54 @@ Configurations, plans and flags accept the same forms. In TOML, a value with a u
 
 ## Keys
 
-Port 0 lets the system choose, except for `enroll_port`. Sizes and times may have [a unit](#sizes-durations-and-times).
+If a port is 0, the operating system chooses one. `enroll_port` cannot be 0. Sizes and durations may
+have [a unit](#sizes-durations-and-times).
 ";
 
 const VARIABLES: &str = "
 ## Other variables
 
-These variables begin with `GLOCAL_`, but are not configuration keys:
+These environment variables begin with `GLOCAL_`, but are not settings of a broker:
 
 ";
 
 const CRESCO: &str = "
 ## Coming from Cresco
 
-A new broker starts secure: security, client certificates and namespacing are on. Cresco's
-defaults are in `mesh-configs/cresco-compat.toml` and, in Cresco's form, in `mesh-configs/cresco-compat.ini`.
+Cresco is Glocal's predecessor. A new Glocal broker has secure defaults: security checks, client
+certificates and namespacing are all on. Cresco's defaults are in `mesh-configs/cresco-compat.toml`,
+and in Cresco's format in `mesh-configs/cresco-compat.ini`.
 
-Keys of Cresco for parts that do not exist here, such as `location` or `activemq_persistent`, are ignored in
-every source. `glocal check` and the log name them.
+The broker ignores Cresco's settings for features that Glocal lacks, such as `location` or
+`activemq_persistent`, in every source. `glocal check` and the log list the ignored settings.
 
 ## Cresco's files
 
-- Each line is `key=value` or `key: value`. The value is the rest of the line. It needs no quotes.
-- A line that ends in `\\` continues in the next one. In an `.ini` file, a continuation that looks like a key must be indented.
-- Lines that begin with `#`, `;` or `!` are comments. Behind a value and a space, `#` or `;` begins a comment in an `.ini`
-  file. In a `.properties` file it is an error, because Java would read the comment as a part of the value.
-- Keys come before any section, or in the section `[general]`, in any letter case.
-- A `.properties` file also has the escapes of `java.util.Properties`, such as `\\:` and `\\u00fc`, and may have `key value`.
-- Unlike Java, Glocal removes quotes around a value and white space behind it. A key that is given twice is an error.
-- A key that is ignored may have any value.
-- There are no `[[edges]]`, so the broker uses [those of the bundle](#edges).
+- Each line is `key=value` or `key: value`. The value is the rest of the line, and needs no quotes.
+- A line that ends in `\\` continues on the next line. In an `.ini` file, indent a continuation line
+  that looks like a setting.
+- A line that begins with `#`, `;` or `!` is a comment.
+- In an `.ini` file, `#` or `;` after a value and a space also begins a comment. In a `.properties`
+  file, such a comment is an error, because Java would read it as part of the value.
+- Settings must come before the first section, or in the section `[general]`, in any letter case.
+- A `.properties` file may also use the escapes of `java.util.Properties`, such as `\\:` and
+  `\\u00fc`, and the form `key value`.
+- Unlike Java, Glocal removes the quotes around a value and the white space after it. A duplicate
+  setting is an error.
+- An ignored setting may have any value.
+- These files cannot contain `[[edges]]`, so the broker uses [its edges in the bundle](#edges).
 
 ## Names
 
-Three keys select the names that clients may use. They are for the migration from Cresco's flat names to namespaced ones.
+Three settings select the form of the subjects that clients may use. These settings support the
+migration from Cresco's flat names to namespaced names.
 
-| setting | names |
+| setting | accepted names |
 | --- | --- |
-| none of them | namespaced: `T.<tenant>.<class>.<name>`. Other names, such as `orders.new`, belong to the caller's tenant |
-| `tenant_namespacing = false` | flat, with Cresco's rules: `<tenant>`, `<tenant>.*`, the caller's inbox `<region>_<client>`, and shared names |
-| `transition = true` | both together: flat names are mapped to the caller's tenant |
-| `strict = true` | namespaced: the flat names that `transition` would map are refused |
+| none of them | Namespaced names, `T.<tenant>.<class>.<name>`. Any other name, such as `orders.new`, belongs to the client's tenant. |
+| `tenant_namespacing = false` | Flat names, with Cresco's rules: `<tenant>`, `<tenant>.*`, the client's inbox `<region>_<client>`, and shared names. |
+| `transition = true` | Both forms. The broker maps a flat name into the client's tenant. |
+| `strict = true` | Namespaced names. The broker refuses the flat names that `transition` would map. |
 
 ## Keys for a move from Cresco
 ";
@@ -190,9 +210,9 @@ fn write_key(text: &mut String, key: &Key, path: &str) {
     let heading = if path.contains('.') { "####" } else { "###" };
     let mut facts = Vec::from_iter(expected(key).map(|value| format!("Value: {value}")));
     facts.push(default(key));
-    facts.extend(key.file_key().map(|file_key| format!("A secret; `{file_key}` is the path of its file")));
+    facts.extend(key.file_key().map(|file_key| format!("This is a secret; `{file_key}` can name its file")));
     if key.cresco {
-        facts.push("Also in Cresco".to_owned());
+        facts.push("Cresco has a setting with this name".to_owned());
     }
     line(text, format_args!("\n{heading} {path}\n\n{}\n\n{}.", key.doc, facts.join(". ")));
 }

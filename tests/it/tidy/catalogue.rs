@@ -12,15 +12,17 @@ const DOCUMENT: &str = "docs/reference/deny-reasons.md";
 fn document() -> String {
     let mut text = String::from(
         "# Deny reasons\n\n\
-         Every refusal of an operation or a connection has one of these reasons. The code is the `reason` label of\n\
-         `glocal_denied_total` and the code in protocol errors; the text ends the log line\n\n\
+         When a broker refuses an operation or a connection, it gives one of the reasons on this page. See\n\
+         [refusals and their fixes](problems.md#refusals-and-their-fixes) for what to do about them.\n\n\
+         Each reason has a code and a text. The code appears in protocol errors, and as the `reason` label of\n\
+         the metric `glocal_denied_total`. The text appears at the end of the log line:\n\n\
          ```text\n\
          DENY <READ|WRITE> '<dest>' for CrescoIdentity{tenant=…, region=…, agent=…, uid=…} : <text>\n\
          ```\n\n\
-         where `uid` is the first 16 hexadecimal digits of the certificate's SHA-256 fingerprint, fields are escaped and cut\n\
-         to a limit, and `{own}` is the caller's own tenant. Refusals are always counted; their log lines are limited per\n\
-         tenant. Where Cresco has a text for a reason, the text is Cresco's.\n\
-         [Monitoring](problems.md#refusals-and-their-fixes) has the repairs.\n\n\
+         The `uid` is the first 16 hexadecimal digits of the certificate's SHA-256 fingerprint. The broker\n\
+         escapes the fields of this line, and truncates long ones. In a text, `{own}` stands for the client's\n\
+         own tenant. Where Cresco, Glocal's predecessor, has a text for a reason, Glocal uses the same text.\n\n\
+         The broker counts every refusal, but limits the rate of these log lines for each tenant.\n\n\
          <!-- Made from the catalogue in the source. After a change there: UPDATE_DOCS=1 cargo test --test it tidy -->\n\n\
          | code | text | meaning |\n| --- | --- | --- |\n",
     );

@@ -15,171 +15,262 @@ const BROKER: &str = "name of a `[[node]]`";
 /// Name, purpose and keys of each table.
 #[rustfmt::skip]
 const TABLES: &[(&str, &str, &[Key])] = &[
-    ("", "These keys come before the first table.", &[
-        ["fabric", "name", REQUIRED, "Name of the fabric, in its root certificate and its bundle."],
-        ["operator", "name", REQUIRED, "Organisation (`O=`) in the certificates of brokers."],
-        ["superusers", "list of tenants", "`[]`", "Tenants whose clients may read and write for every tenant."],
-        ["max_payload", NUMBER, "`\"1 MiB\"`", "Largest payload of a message. `glocal init` writes 2 MiB."],
-        ["leaf_days", NUMBER, "`90`", "Validity of the certificates of brokers and clients. `away_days` can raise the default."],
-        ["leaf_days_max", NUMBER, "the value of `leaf_days`", "Longest validity that a token can give to [a device that cannot renew](../operate/device-certificates.md#long-lived-certificates)."],
-        ["bundle_days", NUMBER, "`30`", "Validity of the bundle. `away_days` can raise the default."],
-        ["away_days", NUMBER, "none; the other defaults allow 14",
-         "[Longest cut](../operate/fabric.md#allow-long-outages) that brokers and clients outlast. With one day added, `bundle_days` must be at \
-          least twice as long, and `leaf_days` 10/3 times. No revocation reaches a broker that is cut off."],
+    ("", "These settings come before the first table in the file.", &[
+        ["fabric", "name", REQUIRED, "Name of the fabric. The root certificate and the bundle contain this name."],
+        ["operator", "name", REQUIRED, "Organisation (`O=`) in the brokers' certificates."],
+        ["superusers", "list of tenants", "`[]`",
+         "Tenants whose clients may read and write the messages of every tenant."],
+        ["max_payload", NUMBER, "`\"1 MiB\"`", "Maximum size of a message's payload. `glocal init` sets it to 2 MiB."],
+        ["leaf_days", NUMBER, "`90`", "Lifetime of broker and client certificates. `away_days` can raise the default."],
+        ["leaf_days_max", NUMBER, "the value of `leaf_days`",
+         "Longest certificate lifetime that a token can give to \
+          [a device that cannot renew](../operate/device-certificates.md#long-lived-certificates)."],
+        ["bundle_days", NUMBER, "`30`", "Lifetime of the bundle. `away_days` can raise the default."],
+        ["away_days", NUMBER, "none; the default lifetimes cover 14 days",
+         "[Longest outage](../operate/fabric.md#allow-long-outages) that brokers and clients must survive. \
+          `bundle_days` must be at least 2 × (`away_days` + 1), and `leaf_days` at least 10/3 × (`away_days` + 1). A \
+          broker receives no revocations during an outage."],
         ["grace_period", NUMBER, "`0`",
-         "Time for which a broker may be [out of reach without an alarm](../operate/monitoring.md#grace-periods). A number means seconds. `glocal init` writes one minute."],
+         "How long a broker may be \
+          [unreachable before that counts as a problem](../operate/monitoring.md#grace-periods). A plain number means \
+          seconds. `glocal init` sets it to one minute."],
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
-         "Broker that [renews the bundle](renewal.md#renew-the-bundle). It gets a key that can sign any rule. \
-          A fabric that was made without one gets none by default."],
+         "Broker that [renews the bundle](renewal.md#renew-the-bundle). This broker gets a key that can sign any rule. \
+          The default does not apply to an existing fabric that was created without a re-signer."],
         ["mqtt", "table", "`{ stored = false }`",
-         "With `stored = true`, homes and sites [keep MQTT sessions on disk](../develop/mqtt.md#stored-sessions). Its other keys are \
-          [their limits, and those of retained messages](mqtt-queues.md#queue-limits)."],
+         "With `stored = true`, homes and sites [keep MQTT sessions on disk](../develop/mqtt.md#stored-sessions). The \
+          table's other settings are \
+          [the limits for these sessions and for retained messages](mqtt-queues.md#queue-limits)."],
     ]),
-    ("region", "A place, or a group of places, with a CA of its own.", &[
-        ["name", "name", REQUIRED, "`OU=` in the certificates of the region."],
+    ("region", "A region is a place or a group of places. Each region has its own CA.", &[
+        ["name", "name", REQUIRED, "Name of the region, and `OU=` in its certificates."],
     ]),
-    ("node", "A broker. Port 0 lets the system choose. Brokers on one machine, or with the same single host, need different ports.", &[
-        ["name", "`<region>/<name>`", REQUIRED, "Name of the broker. Its directory is `nodes/<region>-<name>`."],
-        ["role", "`global`, `region` or `agent`", REQUIRED, "Level: between regions, in a region, or below a region's broker."],
+    ("node",
+     "Each `[[node]]` describes one broker. With port 0, the operating system chooses a port. Brokers need\n\
+      different ports if they run on one machine, or if their `hosts` consist of the same single host.", &[
+        ["name", "`<region>/<name>`", REQUIRED,
+         "Name of the broker. The broker's files are in the directory `nodes/<region>-<name>`."],
+        ["role", "`global`, `region` or `agent`", REQUIRED,
+         "Tier of the broker. A `global` connects regions, a `region` broker serves one region, and an `agent` broker \
+          is below a regional broker."],
         ["hosts", "list of host names and IP addresses", "`[\"localhost\", \"127.0.0.1\"]`",
-         "Names in the certificate. Clients can dial only these. Required if `listen` is not a loopback address."],
+         "Host names and addresses in the broker's certificate. Clients can dial only these hosts. Required if \
+          `listen` is not a loopback address."],
         ["listen", "IP address", "loopback if all `hosts` are loopback, otherwise `\"::\"`",
-         "Address of all ports except `ops_listen`. `::` means all addresses of IPv4 and IPv6. \
-          Loopback in a plan for several machines causes a warning."],
-        ["grace_period", NUMBER, "that of the fabric",
-         "This broker's own [grace period](../operate/monitoring.md#grace-periods), such as three weeks for a ship. It must fit `away_days`."],
-        ["broker_port", NUMBER, "`32010`", "TCP port of native clients."],
-        ["quic_port", NUMBER, "`32011`", "UDP port of native clients."],
-        ["bridge_port", NUMBER, "`32010`", "UDP port of other brokers."],
-        ["nats_port", NUMBER, "no listener", "TCP port of NATS clients, which expect 4222."],
-        ["nats_ws_port", NUMBER, "no listener", "TCP port of NATS clients over WebSocket."],
-        ["http_port", NUMBER, "no listener", "TCP port of [HTTP clients](../develop/http.md)."],
-        ["mqtt_port", NUMBER, "no listener", "TCP port of [MQTT clients](../develop/mqtt.md), which expect 8883."],
-        ["single_port", NUMBER, "no listener", "[One TCP port](../operate/firewalls.md#one-port) for tunnels, native clients and, on the controller, enrolment. New tokens name it."],
+         "Local address of all ports except `ops_listen`. `::` means all IPv4 and IPv6 addresses. A loopback address \
+          causes a warning if the plan spans several machines."],
+        ["grace_period", NUMBER, "the fabric's value",
+         "[Grace period](../operate/monitoring.md#grace-periods) of this broker, such as three weeks for a ship. The \
+          period must fit within `away_days`."],
+        ["broker_port", NUMBER, "`32010`", "TCP port for native clients."],
+        ["quic_port", NUMBER, "`32011`", "UDP port for native clients."],
+        ["bridge_port", NUMBER, "`32010`", "UDP port for bridges from other brokers."],
+        ["nats_port", NUMBER, "no listener", "TCP port for NATS clients. Their default is 4222."],
+        ["nats_ws_port", NUMBER, "no listener", "TCP port for NATS clients over WebSocket."],
+        ["http_port", NUMBER, "no listener", "TCP port for [HTTP clients](../develop/http.md)."],
+        ["mqtt_port", NUMBER, "no listener", "TCP port for [MQTT clients](../develop/mqtt.md). Their default is 8883."],
+        ["single_port", NUMBER, "no listener",
+         "[One TCP port](../operate/firewalls.md#one-port) for tunnels and native clients. On the controller, it also \
+          serves enrolment. New tokens contain this port."],
         ["enroll_proxy_port", NUMBER, "no listener",
-         "TCP port through which [devices join and renew](../operate/remote-sites.md#devices-join-and-renew-through-their-site) if they reach only this broker."],
+         "TCP port through which \
+          [devices join and renew certificates](../operate/remote-sites.md#devices-join-and-renew-through-their-site), \
+          if they can reach only this broker."],
         ["enroll_port", NUMBER, "no controller",
-         "TCP port on which the controller, which must be the `resigner`, [enrols brokers and clients](../start/join.md). `glocal init` and `glocal fabric adopt` set it."],
-        ["enroll_address", "`<host>:<port>`", "the first host, and the port",
-         "Address of a [forwarded](../start/join.md#forwarded-ports) `enroll_port`, for tokens, renewals and tunnels. Its host must be in `hosts`."],
-        ["broker_address", "`<host>:<port>`", "likewise", "The same for `broker_port`, in the contexts of clients."],
-        ["nats_address", "`<host>:<port>`", "likewise", "The same for `nats_port`, also in `connect_urls`."],
-        ["nats_ws_address", "`<host>:<port>`", "likewise", "The same for `nats_ws_port`."],
-        ["mqtt_address", "`<host>:<port>`", "likewise", "The same for `mqtt_port`, in the output of `glocal join`."],
-        ["single_address", "`<host>:<port>`", "likewise", "The same for `single_port`, such as the address of [an ingress](../operate/firewalls.md#run-the-hub-behind-an-ingress)."],
-        ["bridge_address", "`<host>:<port>`", "likewise",
-         "Address of a forwarded `bridge_port`, for edges without an `address`."],
+         "TCP port on which the controller [enrols brokers and clients](../start/join.md). The controller must be the \
+          `resigner`. `glocal init` and `glocal fabric adopt` set this port."],
+        ["enroll_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Public address of a [forwarded](../start/join.md#forwarded-ports) `enroll_port`. Tokens, renewals and \
+          tunnels use this address. Its host must be in `hosts`."],
+        ["broker_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Like `enroll_address`, for `broker_port`. The contexts of clients contain this address."],
+        ["nats_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Like `enroll_address`, for `nats_port`. The address also appears in `connect_urls`."],
+        ["nats_ws_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Like `enroll_address`, for `nats_ws_port`."],
+        ["mqtt_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Like `enroll_address`, for `mqtt_port`. `glocal join` prints this address."],
+        ["single_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Like `enroll_address`, for `single_port`. An example is the address of \
+          [an ingress](../operate/firewalls.md#run-the-hub-behind-an-ingress)."],
+        ["bridge_address", "`<host>:<port>`", "the first of `hosts`, with the port",
+         "Public address of a forwarded `bridge_port`. Edges without an `address` use it."],
         ["join", "boolean", "`false`",
-         "If true, the broker makes its own key with `glocal join`, and an apply writes no files for it. It reads its ports from \
-          the plan once, when it joins."],
+         "If true, the broker generates its own key with `glocal join`, and an apply writes no files for it. The \
+          broker reads its ports from the plan only once, when it joins."],
         ["tenants", "list of tenants", "all tenants of its region",
-         "The tenants of its region that it serves; `*` works as in an edge. A broker also serves superusers, tenants without \
-          regions, and those on its edges. It gets no rules of another tenant, and is not named to its clients. Not for the controller."],
+         "Restricts which tenants of its region the broker serves. `*` works as in an edge's `tenants`. The broker \
+          also serves superusers, tenants without regions, and the tenants on its edges. It receives no rules of any \
+          other tenant, and is not advertised to that tenant's clients. Not allowed for the controller."],
         ["ops_listen", "`<address>:<port>`, or `\"off\"`", "`\"127.0.0.1:32080\"`",
-         "Metrics and health, without credentials. The default port is `broker_port` + 70, or the next one that the plan \
-          leaves free. It is 0 if `broker_port` is 0. `glocal fabric plan` prints it."],
+         "Address for metrics and health checks, which need no credentials. The default port is `broker_port` + 70, or \
+          the next port that the plan leaves free. If `broker_port` is 0, the default port is 0 too. \
+          `glocal fabric plan` prints the address."],
         ["stream_store", "URL without a password", "the embedded store",
-         "PostgreSQL database of the broker's [cell](../operate/cell.md). This key and the next five are copied to its \
-          [configuration](configuration.md), so their paths are those of its machine. Not with `join`."],
-        ["stream_store_ca", "file", "none", "CA of the database's certificate."],
-        ["stream_store_password_file", "file", "none", "Password of the database."],
-        ["stream_store_client_certificate", "file", "none", "Certificate that the broker shows to the database."],
-        ["stream_store_client_key_file", "file", "none", "Its private key."],
-        ["stream_key_file", "file", "in the broker's `state_dir`", "Master key of streams. All brokers of a cell need the same one."],
+         "PostgreSQL database of the broker's [cell](../operate/cell.md). An apply copies this setting and the next \
+          five to the broker's [configuration](configuration.md), so their paths refer to the broker's machine. Not \
+          allowed with `join`."],
+        ["stream_store_ca", "file", "none", "CA that issued the database's certificate."],
+        ["stream_store_password_file", "file", "none", "File with the database password."],
+        ["stream_store_client_certificate", "file", "none",
+         "Client certificate that the broker presents to the database."],
+        ["stream_store_client_key_file", "file", "none", "Private key of that client certificate."],
+        ["stream_key_file", "file", "in the broker's `state_dir`",
+         "Master key that encrypts the streams. All brokers of a cell need the same key."],
     ]),
-    ("tenant", "An organisation. [The scheduling reference](scheduling.md) explains its rates, shares and memory.", &[
-        ["id", "name", REQUIRED, "`O=` in the certificates of its clients. `tn-shared`, without `regions`, stands for shared names."],
-        ["name", "text", "none", "Real name of a tenant with an [opaque id](../start/join.md#hide-the-name-of-a-tenant). Only the controller knows it."],
-        ["regions", "list of regions", REQUIRED, "Regions of its clients. Their CAs issue the clients, unless `ca` says otherwise."],
+    ("tenant",
+     "A tenant is an organisation that uses the fabric. [The scheduling reference](scheduling.md) explains\n\
+      the settings for rates, shares and memory.", &[
+        ["id", "name", REQUIRED,
+         "Id of the tenant, and `O=` in its client certificates. The reserved id `tn-shared`, without `regions`, \
+          stands for [the subjects that all tenants share](configuration.md#broker_shared_destinations)."],
+        ["name", "text", "none",
+         "Real name of a tenant that has an [opaque id](../start/join.md#hide-the-name-of-a-tenant). Only the \
+          controller knows this name."],
+        ["regions", "list of regions", REQUIRED,
+         "Regions of the tenant's clients. The CAs of these regions issue the client certificates, unless `ca` \
+          replaces them."],
         ["ca", "list of files, and `\"regions\"`", "the region CAs",
-         "Certificates of its [own CAs](security.md#a-tenants-own-ca) in PEM or DER, relative to the plan's file. They replace the \
-          region CAs, unless the list has `\"regions\"`. Every apply reads the files. Not for superusers or the operator."],
+         "Certificates of [the tenant's own CAs](security.md#a-tenants-own-ca), in PEM or DER. These CAs replace the \
+          region CAs, unless the list contains `\"regions\"`. Paths are relative to the plan file, and every apply \
+          reads the files. Not allowed for superuser tenants or the operator."],
         ["administrators", "list of `<region>/<name>`", "`[]`",
-         "Clients that may [change its rules](../operate/fabric.md#let-a-tenant-change-its-own-rules). They need a `resigner`, such as the controller."],
-        ["unlisted", "`\"allow\"` or `\"deny\"`", "`\"allow\"`", "With `\"deny\"`, a client may only do what an allow rule gives it. See [closed tenants](../operate/fleets.md#close-the-tenant)."],
-        ["owner_only_replies", "boolean", "`false`", "If true, only the client itself may subscribe to its reply subjects."],
-        ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`", "the only broker; with several brokers, no streams",
-         "Broker that stores its streams. It must serve the tenant in its region, or have an edge that carries the tenant. \
-          A default home stays when brokers are added. A list names a [cell](../operate/cell.md): brokers that share a database. \
-          All homes with the same broker must be equal."],
+         "Clients that may [change the tenant's rules](../operate/fabric.md#let-a-tenant-change-its-own-rules). The \
+          fabric needs a `resigner`, such as the controller, to sign their changes."],
+        ["unlisted", "`\"allow\"` or `\"deny\"`", "`\"allow\"`",
+         "With `\"deny\"`, a client may do only what an allow rule permits. See \
+          [closed tenants](../operate/fleets.md#close-the-tenant)."],
+        ["owner_only_replies", "boolean", "`false`",
+         "If true, no other client may subscribe to a client's reply subjects."],
+        ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`",
+         "the only broker; with several brokers, no streams",
+         "Broker that stores the tenant's streams. The broker must serve the tenant in its region, or have an edge \
+          that carries the tenant. A home that was chosen by default remains the home when you add brokers. A list \
+          names a [cell](../operate/cell.md), whose brokers share a database. If two tenants' homes have a broker in \
+          common, the homes must be identical."],
         ["sealed_at", "list of names of `[[node]]`", "not sealed edge to edge",
-         "The only brokers that [see its payloads](../develop/sealing.md#edge-to-edge) and take its clients, at most 64. They must include \
-          the brokers of its `home`."],
-        ["compress", "boolean", "true, unless it has `sealed_at`",
-         "If true, its stores [compress](replication.md#compression) the copies and the queues of MQTT that they send each other, and [calm and metered edges](../operate/metered.md#bytes) shorten its messages."],
+         "The only brokers that [can read the tenant's payloads](../develop/sealing.md#edge-to-edge) and that accept \
+          its clients. The list can have at most 64 brokers, and must include those of `home`."],
+        ["compress", "boolean", "true, unless the tenant has `sealed_at`",
+         "If true, the tenant's stores [compress](replication.md#compression) the replicated messages and MQTT queues \
+          that they send each other. Calm and metered edges also apply \
+          [header compression](../operate/metered.md#header-compression) to the tenant's messages."],
         ["confine_sites", "boolean", "`false`",
-         "If true, each site has [only the rights of its own clients](../operate/sites.md#confine-the-sites), whatever the tenant's file says."],
-        ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all stored messages."],
+         "If true, each site has [only the permissions of its own clients](../operate/sites.md#confine-the-sites), \
+          whatever the tenant file says."],
+        ["stream_bytes", NUMBER, "`\"1 GiB\"`",
+         "Storage quota: the maximum total size of the tenant's stored messages."],
         ["streams_max", NUMBER, "`1000`", "Maximum number of streams."],
         ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers."],
-        ["sessions_max", NUMBER, "`0`", "Maximum number of sessions on one broker; 0 means the broker's limit."],
-        ["memory_bytes", NUMBER, "the broker's limit", "Maximum memory on one broker."],
-        ["messages_per_s", NUMBER, "no limit", "Rate of messages of all its sessions on one broker."],
-        ["bytes_per_s", NUMBER, "no limit", "Rate of bytes of all its sessions on one broker."],
-        ["burst_ms", NUMBER, "`1000`", "Longest time for which an idle tenant saves up these rates."],
-        ["live_percent", NUMBER, "`100`", "Largest share of these rates for the class `live`."],
-        ["ctrl_percent", NUMBER, "`100`", "Largest share of these rates for the class `ctrl`."],
-        ["session_messages_per_s", NUMBER, "no limit", "Rate of messages of each session."],
-        ["session_bytes_per_s", NUMBER, "no limit", "Rate of bytes of each session."],
-        ["weight", NUMBER, "`1`", "Share of a full edge."],
+        ["sessions_max", NUMBER, "`0`",
+         "Maximum number of the tenant's sessions on one broker. With 0, the broker's own limit applies."],
+        ["memory_bytes", NUMBER, "the broker's limit", "Maximum memory that the tenant may use on one broker."],
+        ["messages_per_s", NUMBER, "no limit", "Maximum message rate of all the tenant's sessions on one broker."],
+        ["bytes_per_s", NUMBER, "no limit", "Maximum byte rate of all the tenant's sessions on one broker."],
+        ["burst_ms", NUMBER, "`1000`",
+         "Burst allowance of these two limits, as the time for which unused rate is saved up."],
+        ["live_percent", NUMBER, "`100`", "Maximum percentage of these two rates that the class `live` may use."],
+        ["ctrl_percent", NUMBER, "`100`", "Maximum percentage of these two rates that the class `ctrl` may use."],
+        ["session_messages_per_s", NUMBER, "no limit", "Maximum message rate of each session."],
+        ["session_bytes_per_s", NUMBER, "no limit", "Maximum byte rate of each session."],
+        ["weight", NUMBER, "`1`",
+         "Weight of the tenant. Tenants share a saturated edge in proportion to their weights."],
         ["class_weights", "table of integers by class", "`{ live = 4, ctrl = 4, tele = 2, bulk = 1 }`",
-         "Shares of its classes within its own share."],
-        ["edge_bytes_per_s", NUMBER, "no limit", "Cap on each edge."],
-        ["edge_class_bytes_per_s", "table of sizes by class", "`{}`", "Caps of single classes on each edge."],
-        ["mqtt", "table", "that of the fabric", "The same keys as the fabric's `mqtt`, for this tenant."],
+         "Weights by which the tenant's share is divided between its classes."],
+        ["edge_bytes_per_s", NUMBER, "no limit", "Maximum rate of the tenant on each edge."],
+        ["edge_class_bytes_per_s", "table of sizes by class", "`{}`",
+         "Maximum rates of individual classes of the tenant on each edge."],
+        ["mqtt", "table", "the fabric's value",
+         "Settings for this tenant, with the same names as in the fabric's `mqtt` table."],
     ]),
-    ("tenant.site", "A further store of the tenant above it, which keeps working while it is cut off. The tenant needs the key `home`.\n\
-                     [Run a fabric](../operate/fabric.md#add-move-or-remove-a-site) says how to move or rename a site.", &[
-        ["name", "name", REQUIRED, "Name within the tenant, and JetStream domain. Not `home`, `API`, `ACK`, `FC` or `EVENT`, in capitals or not."],
+    ("tenant.site",
+     "A site is an additional store that keeps working during an outage. Each site belongs to the\n\
+      preceding `[[tenant]]`, which must set `home`. See\n\
+      [how to move or rename a site](../operate/fabric.md#add-move-or-remove-a-site).", &[
+        ["name", "name", REQUIRED,
+         "Name of the site within the tenant, and its JetStream domain. The names `home`, `API`, `ACK`, `FC` and \
+          `EVENT` are reserved, in any letter case."],
         ["broker", BROKER, REQUIRED,
-         "Broker that stores its streams. Edges must carry the tenant from there to the home. It is not the home, another site of the \
-          tenant, or in a cell. If the tenant is sealed, it must be in `sealed_at`."],
-        ["stream_bytes", NUMBER, "`\"1 GiB\"`", "Maximum size of all messages at the site. The tenant's own quotas count only at its home."],
-        ["streams_max", NUMBER, "`1000`", "Maximum number of its streams."],
-        ["consumers_max", NUMBER, "`10000`", "Maximum number of its consumers."],
+         "Broker that stores the site's streams. Edges must carry the tenant from this broker to the home. The broker \
+          cannot be the home, hold another site of the tenant, or belong to a cell. If the tenant is sealed, the \
+          broker must be in `sealed_at`."],
+        ["stream_bytes", NUMBER, "`\"1 GiB\"`",
+         "Storage quota: the maximum total size of the messages at the site. The quotas in `[[tenant]]` apply only to \
+          the home."],
+        ["streams_max", NUMBER, "`1000`", "Maximum number of streams at the site."],
+        ["consumers_max", NUMBER, "`10000`", "Maximum number of consumers at the site."],
     ]),
-    ("agent", "A program that gets a certificate and a key, `agents/<tenant>/<name>@<region>.pem` and `.key`.", &[
-        ["name", "name", REQUIRED, "`CN=` in its certificate."],
-        ["region", "region", REQUIRED, "One of the `regions` of its tenant."],
-        ["tenant", "tenant", REQUIRED, "Its organisation."],
+    ("agent",
+     "Each `[[agent]]` describes a client that gets a certificate and a key from the apply. The files are\n\
+      `agents/<tenant>/<name>@<region>.pem` and `.key`.", &[
+        ["name", "name", REQUIRED, "Name of the client, and `CN=` in its certificate."],
+        ["region", "region", REQUIRED, "Region of the client. It must be one of the tenant's `regions`."],
+        ["tenant", "tenant", REQUIRED, "Tenant of the client."],
     ]),
-    ("edge", "A connection between two brokers. Messages cross it in both directions.", &[
-        ["name", "name", REQUIRED, "Name in logs and metrics."],
+    ("edge", "An edge is a link between two brokers. Messages cross it in both directions.", &[
+        ["name", "name", REQUIRED, "Name of the edge in logs and metrics."],
         ["dial", BROKER, REQUIRED, "Broker that opens the connection."],
         ["accept", BROKER, REQUIRED, "Broker that accepts the connection."],
-        ["address", "`<host>:<port>`", "the accepting broker's `listen` or host, and its `bridge_port`", "The only address to dial; `tcp://<host>:<port>` for a tunnel. Without it, a broker that has joined also opens [tunnels](../operate/firewalls.md) to a `single_port` or `enroll_port`."],
-        ["tenants", "list of tenants", REQUIRED, "Tenants that may cross the edge. `*` at the end of an entry matches any text."],
-        ["metered", "boolean", "`false`", "If true, the link is paid by the byte, and the edge is [quiet while it is idle](../operate/metered.md)."],
-        ["rate", "bit rate", "no limit", "Maximum [rate](../operate/edges.md#set-the-rates) in each direction, such as `\"2 Mbit/s\"`; at least 64 kbit/s."],
-        ["dial_rate", "bit rate", "that of `rate`", "Maximum rate at which the dialling broker sends."],
-        ["accept_rate", "bit rate", "that of `rate`", "Maximum rate at which the accepting broker sends."],
+        ["address", "`<host>:<port>`", "the accepting broker's `listen` or host, and its `bridge_port`",
+         "The only address to dial. Write `tcp://<host>:<port>` for a tunnel. Without this setting, a broker that has \
+          joined with a token also opens [tunnels](../operate/firewalls.md) to the peer's `single_port` or \
+          `enroll_port`."],
+        ["tenants", "list of tenants", REQUIRED,
+         "Tenants that may use the edge. A `*` at the end of an entry matches any text."],
+        ["metered", "boolean", "`false`",
+         "If true, the edge [sends very little while it is idle](../operate/metered.md). Set it for a link that is \
+          billed by the byte."],
+        ["rate", "bit rate", "no limit",
+         "Maximum [rate](../operate/edges.md#set-the-rates) in each direction, such as `\"2 Mbit/s\"`. The lowest \
+          allowed value is 64 kbit/s."],
+        ["dial_rate", "bit rate", "the value of `rate`", "Maximum rate at which the dialling broker sends."],
+        ["accept_rate", "bit rate", "the value of `rate`", "Maximum rate at which the accepting broker sends."],
         ["tenant_rate", "bit rate", "no limit", "Maximum rate of each tenant in each direction, even if the edge is otherwise idle."],
-        ["metric", NUMBER, "`0`", "Number that is added to the measured cost of the edge. Routes prefer a lower cost."],
+        ["metric", NUMBER, "`0`",
+         "Routing cost that is added to the measured cost of the edge. Routes prefer a lower cost."],
     ]),
-    ("grant", "A right of one tenant on names of another.", &[
-        ["name", "name", REQUIRED, "Name in logs."],
-        ["from", "tenant", REQUIRED, "Owner of the names."],
-        ["to", "tenant", REQUIRED, "Tenant that gets the right."],
+    ("grant", "A grant gives one tenant a permission for some subjects of another tenant.", &[
+        ["name", "name", REQUIRED, "Name of the grant in logs."],
+        ["from", "tenant", REQUIRED, "Tenant that owns the subjects."],
+        ["to", "tenant", REQUIRED, "Tenant that receives the permission."],
         ["access", "`read`, `write`, `any` or `request`", REQUIRED,
-         "Subscribing, publishing, or both. With `request`, the other tenant may publish, and gets [one answer to each request](../develop/services.md)."],
-        ["filter", "filter", REQUIRED, "Names, such as `weather.>`. `topic` can replace it."],
-        ["topic", "filter of MQTT", "none", "[Topics](../develop/mqtt.md#topics-and-names), such as `weather/#`. In a grant, this leaves out `weather` itself."],
-        ["expires", "date, such as `\"2026-05-01\"`", "never", "The grant ends when this day begins, in UTC."],
+         "`read` permits subscribing, `write` permits publishing, and `any` permits both. With `request`, the other \
+          tenant may publish, and receives [one response to each request](../develop/services.md)."],
+        ["filter", "filter", REQUIRED,
+         "Subjects that the grant covers, such as `weather.>`. You can set `topic` instead."],
+        ["topic", "MQTT topic filter", "none",
+         "[MQTT topics](../develop/mqtt.md#topics-and-names) that the grant covers, such as `weather/#`. In a grant, \
+          that filter does not cover the topic `weather` itself."],
+        ["expires", "date, such as `\"2026-05-01\"`", "never", "The grant expires at the start of this day, in UTC."],
     ]),
-    ("rule", "A rule for a tenant's own clients. Deny wins. A client with allow rules for an access needs one that matches.", &[
-        ["tenant", "tenant", REQUIRED, "Tenant of the clients."],
-        ["region", "region", "all", "Region of the clients."],
-        ["agent", "name, or a prefix and `*`", "all", "Name of the client. `press-*` selects [a fleet](../operate/fleets.md)."],
-        ["effect", "`allow` or `deny`", REQUIRED, "Result for matching names."],
-        ["access", "`read` or `write`", REQUIRED, "Subscribing or publishing."],
-        ["filter", "filter", REQUIRED, "Names, such as `orders.*`. In an allow rule, the tokens `{agent}` and `{region}` stand for the client's own names. `topic` can replace it."],
-        ["topic", "filter of MQTT", "none", "[Topics](../develop/mqtt.md#topics-and-names), such as `orders/{agent}/#`. A last `#` gives two rules, because `a/#` also matches `a`."],
+    ("rule",
+     "A rule allows or denies a tenant's own clients access to subjects. A deny rule takes precedence over\n\
+      an allow rule. If a client has any allow rules for an access, `read` or `write`, one of them must\n\
+      match the subject.", &[
+        ["tenant", "tenant", REQUIRED, "Tenant of the clients that the rule applies to."],
+        ["region", "region", "all", "Region of these clients."],
+        ["agent", "name, or a prefix and `*`", "all",
+         "Name of the client. A prefix such as `press-*` selects [a fleet](../operate/fleets.md)."],
+        ["effect", "`allow` or `deny`", REQUIRED, "Decision for the subjects that match."],
+        ["access", "`read` or `write`", REQUIRED, "`read` means subscribing, and `write` means publishing."],
+        ["filter", "filter", REQUIRED,
+         "Subjects that the rule covers, such as `orders.*`. In an allow rule, the tokens `{agent}` and `{region}` \
+          stand for the client's own name and region. You can set `topic` instead."],
+        ["topic", "MQTT topic filter", "none",
+         "[MQTT topics](../develop/mqtt.md#topics-and-names) that the rule covers, such as `orders/{agent}/#`. A final \
+          `#` produces two rules, because `a/#` also matches `a`."],
     ]),
-    ("revocation", "Certificates that brokers refuse. Set either `serial` or `before`. An apply lists the certificates that a new\nrevocation hits.", &[
-        ["tenant", "tenant", REQUIRED, "Tenant of the clients, or the `operator` for brokers."],
+    ("revocation",
+     "A revocation makes brokers refuse certificates. Set either `serial` or `before`. An apply lists the\n\
+      certificates that a new revocation affects.", &[
+        ["tenant", "tenant", REQUIRED,
+         "Tenant of the revoked clients. To revoke brokers, give the name in `operator`."],
         ["region", "region", REQUIRED, "Region of the issuing CA."],
-        ["serial", "hex digits", "none", "Serial number of one certificate, as `glocal pki show` prints it. It also counts for each own CA of the tenant."],
-        ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none", "Revokes the certificates that were issued before."],
+        ["serial", "hex digits", "none",
+         "Serial number of one certificate, as `glocal pki show` prints it. The revocation also applies to this serial \
+          number under each of the tenant's own CAs."],
+        ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none",
+         "Revokes the certificates that were issued before this time."],
         ["agent", "name", "all", "Restricts `before` to one client."],
     ]),
 ];
@@ -190,12 +281,18 @@ const INTRODUCTION: &str = "\
 <!-- Made from the table in src/fabric/plan/tests/reference.rs.
      After a change there: UPDATE_DOCS=1 cargo test -p glocal-fabric reference -->
 
-The plan is a TOML file that describes a whole fabric. `glocal fabric apply` makes the certificates, the signed bundle and
-each broker's [configuration](configuration.md) from it. `glocal fabric plan FILE` only checks it, and prints all errors at once.
-Unknown and duplicate keys are errors. `glocal init` writes a first plan, `fabric/plan.toml` in the broker's directory.
+The plan is a TOML file that describes a whole fabric: its brokers, edges and tenants. `glocal init`
+writes the first plan, as `fabric/plan.toml` in the broker's directory.
 
-A *name* has up to 63 ASCII letters, digits, `_` and `-`, and begins with a letter or digit. Sizes, durations and times may have
-[units and several forms](configuration.md#sizes-durations-and-times), such as `\"1.5 GiB\"`, `\"2 weeks\"` or `2026-05-01`.
+`glocal fabric apply` generates the certificates, the signed bundle and each broker's
+[configuration](configuration.md) from the plan. This page calls one run of that command an *apply*.
+`glocal fabric plan FILE` only checks a plan, and prints all errors at once. An unknown or duplicate
+setting is an error.
+
+In the tables below, a *name* has up to 63 ASCII letters, digits, `_` and `-`, and begins with a
+letter or digit. Sizes, durations and times accept
+[units and several notations](configuration.md#sizes-durations-and-times), such as `\"1.5 GiB\"`,
+`\"2 weeks\"` or `2026-05-01`.
 ";
 
 /// Returns the errors of a plan that has only this line in one table.
