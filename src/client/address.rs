@@ -1,4 +1,4 @@
-//! The address of a broker: its scheme, host and port, and the proxy on the way.
+//! The address of a broker: its scheme, host and port, and an optional HTTP proxy.
 
 use crate::dial::Proxy;
 use std::fmt;
@@ -31,18 +31,19 @@ pub struct Address {
 }
 
 impl Address {
-    /// Makes an address. The host is a DNS name or an IP address without brackets.
+    /// Creates an address. The host is a DNS name or an IP address without brackets.
     pub fn new(scheme: Scheme, host: impl Into<String>, port: u16) -> Self {
         Self { scheme, host: host.into(), port, proxy: None }
     }
 
-    /// Returns this address with a proxy on the way to it. A proxy carries no QUIC, so such an address must be one of its exceptions.
+    /// Returns this address with an HTTP proxy through which to dial it. A proxy cannot carry QUIC, so the host of a
+    /// QUIC address must be one of the proxy's exceptions.
     #[must_use]
     pub fn through(self, proxy: Proxy) -> Self {
         Self { proxy: Some(Arc::new(proxy)), ..self }
     }
 
-    /// Returns the proxy of [`Self::through`], even if this host is one of its exceptions.
+    /// Returns the proxy that [`Self::through`] has set, even if this host is one of the proxy's exceptions.
     #[must_use]
     pub fn proxy(&self) -> Option<&Proxy> {
         self.proxy.as_deref()

@@ -17,10 +17,11 @@ use crate::transport::Dialled;
 const KEPT_EVENTS: usize = 1;
 
 impl Client {
-    /// Opens a session over `stream`, without TLS and without reconnects. The other end decides who the client is.
+    /// Opens a session over `stream`, without TLS and without reconnects. The other end determines the client's
+    /// identity.
     ///
-    /// The client works only while the caller polls the returned future, so all its work is that of the caller's task.
-    /// The future ends with the stream, which the client closes when its last clone is dropped.
+    /// The client works only while the caller polls the returned future, so all its work runs in the caller's task. The
+    /// future completes when the stream is closed. The client closes the stream when its last clone is dropped.
     ///
     /// # Errors
     /// [`ConnectError::Refused`] with the broker's reason, or the failure of the stream.

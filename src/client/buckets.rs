@@ -52,7 +52,8 @@ impl Streams {
     /// Creates a bucket. Changes nothing if it exists with exactly these settings.
     ///
     /// # Errors
-    /// [`BucketError::Invalid`], or the home's refusal: [`ErrorKind::StreamExists`] if the bucket exists with other settings.
+    /// [`BucketError::Invalid`], or the store's refusal. The refusal is [`ErrorKind::StreamExists`] if the bucket
+    /// exists with other settings.
     pub async fn create_bucket(
         &self,
         kind: BucketKind,
@@ -64,10 +65,11 @@ impl Streams {
         bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)
     }
 
-    /// Changes the settings that `config` has. A lower history or time to live deletes at once.
+    /// Changes the settings that are set in `config`. Lowering the history or the time to live deletes the excess
+    /// entries at once.
     ///
     /// # Errors
-    /// [`BucketError::Invalid`], [`BucketError::NoBucket`], or the home's refusal.
+    /// [`BucketError::Invalid`], [`BucketError::NoBucket`], or the store's refusal.
     pub async fn update_bucket(
         &self,
         kind: BucketKind,
@@ -101,7 +103,7 @@ impl Streams {
     /// Deletes a bucket with all its contents.
     ///
     /// # Errors
-    /// [`BucketError::NoBucket`], also for a stream that only has the name of a bucket's stream.
+    /// [`BucketError::NoBucket`], also if a stream has the name of the bucket's stream but is not a bucket.
     pub async fn delete_bucket(&self, kind: BucketKind, name: &str) -> Result<(), BucketError> {
         let bucket = Bucket::new(self, kind, name)?;
         bucket.info().await?;

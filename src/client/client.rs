@@ -62,8 +62,8 @@ impl Client {
         &self.0.inner
     }
 
-    /// Returns the identity that the broker assigned to this client. Without a connection, it is that of the last
-    /// session.
+    /// Returns the session, with the identity that the broker assigned to this client. While the client is
+    /// disconnected, returns the last session.
     #[must_use]
     pub fn whoami(&self) -> Arc<Session> {
         Arc::clone(&lock(&self.inner().state).session)
@@ -90,7 +90,8 @@ impl Client {
         }
     }
 
-    /// Returns a receiver of all later events. It does not keep the client alive. It ends after [`Event::Closed`].
+    /// Returns a receiver for all later events. The receiver does not keep the client alive, and is closed after
+    /// [`Event::Closed`].
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.inner().events.subscribe()
@@ -140,8 +141,8 @@ impl Client {
         }
     }
 
-    /// Waits until every `ctrl` and `bulk` publish has an answer. [`Statistics::unacknowledged`] counts lost
-    /// acknowledgements, [`Statistics::denied`] counts refusals.
+    /// Waits until the broker has responded to every `ctrl` and `bulk` publish. [`Statistics::unacknowledged`] counts
+    /// lost acknowledgements, and [`Statistics::denied`] counts refusals.
     ///
     /// # Errors
     /// [`FlushError::Timeout`].
@@ -167,8 +168,8 @@ impl Client {
         }
     }
 
-    /// Ends all subscriptions, waits until their messages are buffered and the broker has answered all publishes, and
-    /// closes. Buffered messages can still be read.
+    /// Shuts the client down gracefully. Cancels all subscriptions, and waits until their messages are buffered and the
+    /// broker has responded to all publishes. Then closes the client. Buffered messages can still be read.
     ///
     /// # Errors
     /// [`FlushError`]; the client is closed in any case.
@@ -203,13 +204,14 @@ impl Client {
         !self.is_closed() && lock(&self.inner().state).is_online
     }
 
-    /// Returns true if the client is closed for good: by [`Client::close`], or because it stopped reconnecting.
+    /// Returns true if the client is permanently closed, either by [`Client::close`] or because it stopped
+    /// reconnecting.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner().closed.is_cancelled()
     }
 
-    /// Waits until the client is closed for good.
+    /// Waits until the client is permanently closed.
     pub async fn closed(&self) {
         self.inner().closed.cancelled().await;
     }

@@ -1,7 +1,9 @@
-//! TCP connections, either direct or through an HTTP proxy. Sessions, tunnels and calls to a controller all begin here.
+//! TCP connections, either direct or through an HTTP proxy. Sessions, tunnels and requests to a controller all use this
+//! module.
 //!
-//! A proxy gets `CONNECT` with the host's name (RFC 9110, section 9.3.6), because a site behind one often cannot resolve outside
-//! names. TLS then runs from end to end, so the proxy needs no trust. No error and no `Debug` shows its password.
+//! The `CONNECT` request to a proxy contains the host name (RFC 9110, section 9.3.6), because a site behind a proxy
+//! often cannot resolve external names. TLS then runs end to end, so the proxy need not be trusted. The proxy's
+//! password never appears in errors or in `Debug` output.
 
 mod error;
 mod exceptions;
@@ -25,10 +27,11 @@ pub use self::proxy::{Proxy, ProxyError};
 use crate::lookup::by_system;
 use crate::race::race_targets;
 
-/// Opens a connection within 10 s. It is direct if there is no proxy, or if the host is one of its exceptions.
+/// Opens a connection, with a timeout of 10 s. The connection is direct if there is no proxy, or if the host is one of
+/// the proxy's exceptions.
 ///
 /// # Errors
-/// [`DialError`], which names the obstacle.
+/// [`DialError`], which names the cause.
 pub async fn connect(host: &str, port: u16, proxy: Option<&Proxy>) -> Result<TcpStream, DialError> {
     connect_until(host, port, proxy, Instant::now() + Duration::from_millis(HANDSHAKE_MS_MAX)).await
 }

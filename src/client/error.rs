@@ -80,7 +80,7 @@ pub enum ConnectError {
         /// Time limit.
         timeout: Duration,
     },
-    /// The server is not a broker of this fabric.
+    /// The server's certificate does not identify it as a broker of this fabric.
     #[error("{address} is not a trusted broker")]
     Server {
         /// The address.
@@ -93,7 +93,7 @@ pub enum ConnectError {
     RefusedCertificate {
         /// The address.
         address: Address,
-        /// Meaning of its TLS alert.
+        /// Meaning of the broker's TLS alert.
         reason: String,
     },
     /// The server does not speak `glocal/1`.
@@ -110,12 +110,12 @@ pub enum ConnectError {
         /// Description of the failure.
         reason: String,
     },
-    /// The broker answered the `Hello` with a refusal.
+    /// The broker refused the client's `Hello` frame.
     #[error("the broker at {address} refused this client: {text} ({code})")]
     Refused {
         /// The address.
         address: Address,
-        /// Reason code from the catalogue.
+        /// Reason code from `docs/reference/deny-reasons.md`.
         code: String,
         /// Text of the refusal.
         text: String,
@@ -144,7 +144,7 @@ impl ConnectError {
         matches!(self, Self::RefusedCertificate { reason, .. } if reason == REVOKED)
     }
 
-    /// Returns the reason why a proxy has not connected this client.
+    /// Returns the reason why the connection through a proxy failed.
     #[must_use]
     pub fn obstacle(&self) -> Option<&DialError> {
         match self {
@@ -210,7 +210,7 @@ impl ServerError {
     pub const TooLarge: Self = Self::Certificate(Deny::Limit);
 }
 
-/// A refusal by the broker's policy. The session goes on.
+/// An operation that the broker's policy has refused. The session stays open.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Denied {
     /// `Read` for a subscription, `Write` for a publish.
@@ -221,7 +221,7 @@ pub struct Denied {
     pub code: String,
     /// Text of the refusal.
     pub text: String,
-    /// Time to wait before a new attempt, after a refusal by rate.
+    /// Time to wait before a retry, if a rate limit caused the refusal.
     pub retry_after: Option<Duration>,
 }
 
@@ -257,7 +257,7 @@ pub enum PublishError {
     /// The connection was lost before the acknowledgement. The message may have arrived.
     #[error("the connection was lost before the acknowledgement")]
     Disconnected,
-    /// There was no space in the send buffer, no connection or no acknowledgement in time.
+    /// The publish timed out while it waited for space in the send buffer, for a connection or for its acknowledgement.
     #[error("timed out")]
     Timeout,
     /// The client is closed.
@@ -274,7 +274,7 @@ pub enum SubscribeError {
     /// The broker refused the subscription.
     #[error("{0}")]
     Denied(Denied),
-    /// The broker did not answer in time.
+    /// The broker did not respond in time.
     #[error("the broker did not answer in time")]
     Timeout,
     /// The client is closed.
@@ -282,7 +282,7 @@ pub enum SubscribeError {
     Closed,
 }
 
-/// Reason for a request without a reply.
+/// Reason why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The subject has no subscriber in the mesh.
@@ -303,7 +303,7 @@ pub enum RequestError {
     /// The subscription to the reply subject failed.
     #[error("replies cannot be received: {0}")]
     Subscribe(SubscribeError),
-    /// Too many requests are open.
+    /// Too many requests are waiting for their replies.
     #[error("too many requests are open")]
     TooMany,
 }
@@ -311,7 +311,7 @@ pub enum RequestError {
 /// Error of a flush or a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlushError {
-    /// The broker did not answer in time.
+    /// The broker did not respond in time.
     #[error("the broker did not answer in time")]
     Timeout,
     /// The connection was lost.
@@ -325,29 +325,29 @@ pub enum FlushError {
 /// Error of an operation on [`crate::Streams`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
-    /// The request has no answer. Without responders, the home is down, or no stream stores the subject.
+    /// The request got no response. If it had no responders, either the store is down or no stream stores the subject.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The home refused the request or the message. [`Self::kind`] tells why.
+    /// The store refused the request or the message. [`Self::kind`] returns the reason.
     #[error("{description} ({err_code})")]
     Refused {
-        /// Number of the error in the JetStream API.
+        /// Error code of the JetStream API.
         err_code: u64,
         /// Text of the error.
         description: String,
     },
-    /// The home answered with a status. [`Self::status_line`] tells its meaning.
+    /// The store responded with a status message. [`Self::status_line`] returns its meaning.
     #[error("{text} (status {code})")]
     Status {
-        /// Number of the status, as in HTTP.
+        /// Status code, as in HTTP.
         code: u16,
         /// Text of the status.
         text: String,
     },
-    /// The acknowledged delivery is not the latest one of its message.
+    /// The acknowledgement refers to an earlier delivery of the message, and not to the latest one.
     #[error("the lease is over: the message was delivered again or deleted")]
     Stale,
-    /// The answer does not have the form of the JetStream API.
+    /// The response does not have the format of the JetStream API.
     #[error("the answer does not come from a stream")]
     Malformed,
 }

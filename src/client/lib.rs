@@ -1,24 +1,27 @@
 //! The client library of the Glocal mesh.
 //!
-//! A [`Client`] has one session with one broker at a time, over TLS 1.3 with TCP or QUIC. With an identity, TLS is
-//! mutual. Programs and the command line use it to publish, subscribe and send requests. [`Streams`] stores
-//! messages and reads them. It also opens buckets: a [`KeyValue`] or an [`ObjectStore`].
+//! A [`Client`] has one session with one broker at a time. The session uses TLS 1.3, over TCP or QUIC, and mutual TLS
+//! if the client has a certificate. Applications and the command line use a client to publish, subscribe and send
+//! requests.
+//!
+//! [`Streams`] stores messages and reads them. It also opens buckets: a [`KeyValue`] or an [`ObjectStore`].
 //!
 //! A [`Sealer`] encrypts payloads so that only their recipients can read them.
 //!
 //! The client guarantees:
-//! - It talks only to brokers of the fabric of the given root certificate.
+//! - It connects only to brokers of the fabric that the given root certificate belongs to.
 //! - Messages of one publisher and class are sent in order.
 //! - Every buffer is bounded.
 //! - Subscriptions survive a lost connection.
-//! - Unacknowledged publishes are reported ([`Event::Unacknowledged`]) and never silently repeated.
+//! - Unacknowledged publishes are reported ([`Event::Unacknowledged`]) and never silently retransmitted.
 //!
-//! It never decides about access: it sends names unchanged and returns the broker's refusals as [`Denied`]. It parses
-//! frames only with `glocal-wire`. It never logs payloads or keys.
+//! The client makes no access decisions. It sends subjects unchanged, and returns the broker's refusals as [`Denied`].
+//! It parses frames only with `glocal-wire`, and never logs payloads or keys.
 //!
 //! # Meaning of an acknowledgement
-//! `live`, `tele`: nothing beyond the transport. `ctrl`, `bulk`: the message is in the memory of every target broker. A
-//! broker that cannot forward it for 5 s refuses it as `congested`, with the time to wait before a new attempt.
+//! Each message has a [`Class`]. The classes `live` and `tele` have no acknowledgement beyond that of the transport. In
+//! `ctrl` and `bulk`, an acknowledgement means that the message is in the memory of every target broker. If a broker
+//! cannot forward such a message for 5 s, it refuses the message as `congested`, and says when to retry.
 //!
 //! # Example
 //! ```no_run

@@ -15,7 +15,8 @@ use crate::error::PublishError;
 /// A message to publish; see [`crate::Client::publish_with`].
 #[derive(Clone, Debug, Default)]
 pub struct Publish {
-    /// Subject: a raw name of the client's tenant, or a qualified name.
+    /// Subject. It is either a plain subject of the client's tenant, such as `orders.new`, or a qualified subject,
+    /// `T.<tenant>.<class>.<name>`.
     pub subject: String,
     /// The payload.
     pub payload: Bytes,
@@ -27,7 +28,7 @@ pub struct Publish {
     pub reply: Option<String>,
     /// Time to live.
     pub ttl: Option<Duration>,
-    /// True to wait for the broker's answer.
+    /// True to wait for the broker's acknowledgement.
     pub ack: bool,
 }
 
@@ -45,7 +46,8 @@ pub enum Published {
     Buffered,
     /// `ctrl` and `bulk`: the message is in the memory of the target brokers.
     Acknowledged {
-        /// Number of sessions at the client's broker and of other brokers that have the message, without observers.
+        /// Number of targets that have the message: sessions at the client's broker, plus other brokers. Observers from
+        /// other tenants do not count.
         targets: u32,
     },
     /// `live` and `tele`: the broker has processed the message and did not refuse it.
@@ -123,7 +125,8 @@ impl Message {
         Self { delivery, client }
     }
 
-    /// Returns the subject: a raw name, or a qualified name if the subscription was qualified.
+    /// Returns the subject. The subject is qualified (`T.<tenant>.<class>.<name>`) only if the subscription's filter
+    /// was.
     #[must_use]
     pub fn subject(&self) -> &str {
         self.delivery.subject()
@@ -142,8 +145,8 @@ impl Message {
         Headers::decode(self.header_block())
     }
 
-    /// Returns the headers as they have arrived, from the line `NATS/1.0` to the empty line. It is empty if there are none.
-    /// [`Self::headers`] leaves out malformed lines, and replaces what is not UTF-8.
+    /// Returns the header block exactly as it arrived, from the line `NATS/1.0` to the empty line. The block is empty
+    /// if the message has no headers. In contrast, [`Self::headers`] omits malformed lines and replaces invalid UTF-8.
     #[must_use]
     pub fn header_block(&self) -> &[u8] {
         self.delivery.part(self.delivery.headers_at..self.delivery.payload_at)
@@ -164,7 +167,7 @@ impl Message {
         self.delivery.part(self.delivery.payload_at..self.delivery.sender_at)
     }
 
-    /// Returns the payload without a copy.
+    /// Returns the payload as a shared buffer, without copying it.
     #[must_use]
     pub fn payload_shared(&self) -> Bytes {
         // The offsets are sums of the part lengths, so the range is valid.
@@ -177,8 +180,8 @@ impl Message {
         self.delivery.class
     }
 
-    /// Returns the sender, as verified by the publisher's broker: `<region>/<agent>`, or a tenant for a granted
-    /// message.
+    /// Returns the sender, as verified by the publisher's broker. The sender is `<region>/<agent>`, or a tenant if the
+    /// message was published under a grant.
     #[must_use]
     pub fn sender(&self) -> Option<&str> {
         let sender = self.delivery.text(self.delivery.sender_at..u32::try_from(self.delivery.body.len()).ok()?);

@@ -70,10 +70,10 @@ async fn handshake(address: &Address, route: Route, tls: &TlsConfig) -> Result<T
 }
 
 impl MqttLink {
-    /// Sends a client's first bytes, and returns the stream when the broker's answer can be read from it.
+    /// Sends a client's first bytes, and returns the stream once the broker's response is ready to be read.
     ///
     /// # Errors
-    /// [`ConnectError::RefusedCertificate`], or another reason why there is no answer.
+    /// [`ConnectError::RefusedCertificate`], or another reason why there is no response.
     pub async fn greet(mut self, bytes: &[u8], patience: Duration) -> Result<TlsStream<TcpStream>, ConnectError> {
         let exchange = async {
             // If the broker has closed the connection, its alert can still be read.

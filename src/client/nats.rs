@@ -22,7 +22,7 @@ const ALPN: &[u8] = b"glocal-nats/1";
 /// Connection after the broker's `INFO`. This is for the other crates of Glocal.
 #[doc(hidden)]
 pub struct NatsSession {
-    /// Address that has answered.
+    /// Address of the broker that accepted the connection.
     pub address: Address,
     /// JSON of `INFO`.
     pub info: Vec<u8>,

@@ -8,15 +8,15 @@ use crate::unreached::{Unreached, UnreachedTotals};
 use glocal_wire::control;
 
 impl Client {
-    /// Returns the numbers of publishes that have missed a broker. They are complete after [`Client::flush`] and
-    /// [`Client::acknowledged`]. Brokers before 0.6.0 report none.
+    /// Returns the counts of publishes that missed an unreachable broker. The counts are complete after
+    /// [`Client::flush`] and [`Client::acknowledged`]. Brokers before 0.6.0 do not report such publishes.
     #[must_use]
     pub fn unreached(&self) -> UnreachedTotals {
         lock(&self.inner().state).unreached.clone()
     }
 
-    /// Returns the cut that has caused the last [`crate::RequestError::NoResponders`] of this client, if it was a cut. Each one
-    /// is returned once.
+    /// Returns the outage that caused this client's last [`crate::RequestError::NoResponders`], if an outage was the
+    /// cause. Each outage report is returned only once.
     #[must_use]
     pub fn take_cut_of_last_request(&self) -> Option<Unreached> {
         lock(&self.inner().state).cut_of_last_request.take()

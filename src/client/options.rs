@@ -52,9 +52,10 @@ impl Identity {}
 pub struct Reconnect {
     /// True to reconnect.
     pub enabled: bool,
-    /// First pause. It doubles with every failure. Each pause is shortened by up to half at random.
+    /// Initial backoff before a reconnect. The backoff doubles after every failure. Random jitter shortens each pause
+    /// by up to half.
     pub pause_min: Duration,
-    /// Longest pause.
+    /// Maximum backoff.
     pub pause_max: Duration,
     /// Number of failures in a row after which the client closes; `None` means no limit.
     pub attempts_max: Option<u32>,
@@ -64,19 +65,20 @@ pub struct Reconnect {
 /// application has set. A further field would break programs that construct [`Timeouts`].
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::new(10, 1);
 
-/// Time limits of the client.
+/// Timeouts of the client.
 ///
-/// At their default of 10 s, `publish` and `answer` count only the time without progress, so a slow path fails no call.
-/// A value that the application sets is a fixed limit.
+/// At their default of 10 s, `publish` and `answer` count only the time without progress, so a slow path does not make
+/// a call fail. A value that the application sets is a fixed timeout.
 #[derive(Clone, Debug)]
 pub struct Timeouts {
-    /// Setup of a connection to one address: name lookup, TCP, TLS and the broker's welcome.
+    /// Timeout for connecting to one address. It covers the name lookup, TCP, TLS and the broker's welcome.
     pub connect: Duration,
-    /// Wait of a publish for space in the send buffer or for a connection.
+    /// Longest time that a publish waits for space in the send buffer, or for a connection.
     pub publish: Duration,
-    /// Wait for the broker's answer to a subscription, a flush or an acknowledged publish.
+    /// Timeout for the broker's response to a subscription, a flush or an acknowledged publish.
     pub answer: Duration,
-    /// Silence before the client sends a ping. After a second silence of the same length, the connection is lost.
+    /// Idle time after which the client sends a ping. If the broker stays silent for the same time again, the
+    /// connection counts as lost.
     pub silence: Duration,
 }
 
@@ -108,8 +110,8 @@ pub struct Buffering {
 /// Options of [`crate::Client::connect`].
 #[derive(Clone, Debug)]
 pub struct ConnectOptions {
-    /// Addresses of the brokers. The client begins with a random one, and also tries the next one if there is no welcome
-    /// within 250 ms.
+    /// Addresses of the brokers. The client dials a random address first. If the broker's welcome does not arrive
+    /// within 250 ms, the client also dials the next address.
     pub addresses: Vec<Address>,
     /// Root certificate of the fabric. If the text contains several, all are trusted.
     pub root: PemSource,
@@ -117,15 +119,15 @@ pub struct ConnectOptions {
     pub identity: Option<Identity>,
     /// Name of the only acceptable broker, `<region>/<agent>`.
     pub expected_node: Option<String>,
-    /// Name of the program, for the broker's log.
+    /// Name of the application, for the broker's log.
     pub client_name: String,
-    /// Class of publishes without a class.
+    /// Class of the publishes that do not set one.
     pub default_class: Class,
     /// True if the client's own subscriptions receive its own messages.
     pub echo: bool,
     /// Behaviour after a lost connection.
     pub reconnect: Reconnect,
-    /// Time limits.
+    /// Timeouts.
     pub timeouts: Timeouts,
     /// Maximum number of unacknowledged `ctrl` and `bulk` publishes. Above it, publishers wait.
     pub in_flight_max: usize,
@@ -180,7 +182,8 @@ impl ConnectOptions {
         self
     }
 
-    /// Sets an HTTP proxy for the present addresses, and so for the renewals of `glocal-enroll`. The library ignores `HTTPS_PROXY`.
+    /// Sets an HTTP proxy for the addresses that the options contain now. Certificate renewals by `glocal-enroll` use
+    /// the same proxy. The library ignores `HTTPS_PROXY`.
     #[must_use]
     pub fn proxy(mut self, proxy: &Proxy) -> Self {
         self.addresses = self.addresses.into_iter().map(|address| address.through(proxy.clone())).collect();

@@ -1,4 +1,4 @@
-//! The time and the identity of a stored message, which stay the same in its copies.
+//! The time and the identity of a stored message, which replication preserves.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,18 +12,18 @@ use time::format_description::well_known::Rfc3339;
 
 /// The place and time at which a message was first stored.
 ///
-/// Stream, subject, sequence and time identify the message, also after a restore of any store. The site is no part of the identity,
-/// because it can be renamed. `docs/reference/replication.md` has the rules.
+/// The stream, subject, sequence and time identify the message, even after any store is restored. The site is not part
+/// of the identity, because a site can be renamed. `docs/reference/replication.md` has the rules.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Origin {
-    /// Name of the first stream.
+    /// Name of the stream that first stored the message.
     pub stream: String,
     /// Subject in that stream.
     pub subject: String,
     /// Sequence in that stream.
     pub seq: u64,
-    /// Time by the clock of that stream's store, in nanoseconds since 1970.
+    /// Time at which that stream stored the message, by its store's clock, in nanoseconds since 1970.
     pub time_ns: u64,
     /// Site of that stream; `None` for the home.
     pub site: Option<String>,
@@ -37,7 +37,8 @@ impl Origin {
         Self { stream: stream.to_owned(), subject: subject.to_owned(), seq, time_ns, site }
     }
 
-    /// Returns the origin of a message that has these headers, and that was read at the place `own`.
+    /// Returns the origin of a message with these headers. `own` describes the message in the stream from which it was
+    /// read.
     #[must_use]
     pub fn of(headers: &Headers, own: &Self) -> Self {
         let store = own.site.as_deref().unwrap_or(SiteName::HOME);
@@ -58,13 +59,13 @@ impl Origin {
         Self::new(stamp.stream, stamp.subject, stamp.seq, stamp.ns, Some(stamp.store))
     }
 
-    /// Returns the identity as one text: time, sequence, stream and subject, with spaces between them.
+    /// Returns the identity as one string: the time, sequence, stream and subject, separated by spaces.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{} {} {} {}", self.time_ns, self.seq, self.stream, self.subject)
     }
 
-    /// Returns the object that the commands and an export show.
+    /// Returns the origin as the JSON object that commands print and that exports contain.
     #[must_use]
     pub fn json(&self) -> Value {
         let Self { stream, subject, seq, site, .. } = self;
@@ -73,7 +74,7 @@ impl Origin {
         json!({ "id": self.id(), "stream": stream, "subject": subject, "seq": seq, "time": time, "site": site })
     }
 
-    /// Returns the time of the first store.
+    /// Returns the time at which the message was first stored.
     #[must_use]
     pub fn time(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(self.time_ns)

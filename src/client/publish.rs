@@ -52,12 +52,14 @@ impl Client {
         send(self.inner(), outgoing).await
     }
 
-    /// Publishes a message. With [`Publish::ack`] it returns after the broker's answer, otherwise when the message is
-    /// in the send buffer. `ctrl` and `bulk` wait while there are too many unacknowledged publishes.
+    /// Publishes a message. With [`Publish::ack`], returns after the broker's acknowledgement. Otherwise returns once
+    /// the message is in the send buffer. In `ctrl` and `bulk`, the call applies backpressure: it waits while too many
+    /// publishes are unacknowledged.
     ///
     /// # Errors
-    /// [`PublishError`]. Without `ack`, a refusal by the broker arrives later as [`crate::Event::Denied`]. A message that has
-    /// missed its stream or all its subscribers in a cut is [`PublishError::Denied`] with the code `unreachable`.
+    /// [`PublishError`]. Without `ack`, a refusal by the broker arrives later as [`crate::Event::Denied`]. If an outage
+    /// keeps the message from its stream or from all its subscribers, the error is [`PublishError::Denied`] with the
+    /// code `unreachable`.
     pub async fn publish_with(&self, publish: Publish) -> Result<Published, PublishError> {
         match self.publish_reporting(&publish).await? {
             (_, Some(unreached)) if unreached.is_failure() => {
@@ -88,8 +90,9 @@ impl Client {
         }
     }
 
-    /// Publishes like [`Self::publish_with`]. With [`Publish::ack`], it also returns the brokers that the message has missed in a
-    /// cut. The caller must decide whether that is a failure, for example with [`Unreached::is_failure`].
+    /// Publishes like [`Self::publish_with`]. With [`Publish::ack`], also returns the brokers that the message missed
+    /// because of an outage. The caller must decide whether the publish has failed, for example with
+    /// [`Unreached::is_failure`].
     ///
     /// # Errors
     /// [`PublishError`].

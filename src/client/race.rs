@@ -63,7 +63,7 @@ where
     race(attempts).await.map_or_else(|mut errors| errors.pop().map(Err), Some)
 }
 
-/// Looks a host up, and dials its IP addresses in a race. This is for the other crates of Glocal.
+/// Resolves a host name, and dials its IP addresses in overlapping attempts. This is for the other crates of Glocal.
 ///
 /// # Errors
 /// The failure of the lookup, the first refusal by TLS, or the failure of the last address.

@@ -8,14 +8,14 @@ use crate::sync::lock;
 use crate::tls::{Outcome, config};
 
 impl ConnectOptions {
-    /// Dials an address once more, to explain [`ServerError::Host`]. Returns the broker's certificate in DER if the fabric
-    /// has issued it, but for other hosts. The handshake ends before this client presents its own certificate.
+    /// Dials an address again, to diagnose [`ServerError::Host`]. Returns the broker's certificate in DER if the fabric
+    /// issued it for other hosts. The client aborts the handshake before it presents its own certificate.
     pub async fn certificate_for_other_hosts(&self, address: &Address) -> Option<Vec<u8>> {
         self.outcome_at(address).await?.for_other_hosts
     }
 
-    /// Dials an address once more, to explain [`ServerError::Certificate`]. Returns the issuer if the server's certificate is not that
-    /// of any fabric's broker.
+    /// Dials an address again, to diagnose [`ServerError::Certificate`]. Returns the issuer if the server's certificate
+    /// is not a broker certificate of any fabric.
     pub async fn foreign_certificate(&self, address: &Address) -> Option<Foreign> {
         self.outcome_at(address).await?.foreign
     }

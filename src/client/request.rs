@@ -21,7 +21,7 @@ use crate::subscription::{Subscribe, subscribe_entry};
 use crate::sync::lock;
 use crate::unreached::Unreached;
 
-/// Receiver of the replies to one request. Later replies are discarded after it is dropped.
+/// Receiver for the replies to one request. Once it is dropped, the client discards further replies.
 pub struct Replies {
     queue: Arc<Backlog>,
     number: u64,
@@ -129,14 +129,14 @@ impl Client {
 }
 
 impl Replies {
-    /// Returns true if the request is in `ctrl` or `bulk`. After a timeout it may still wait in a queue, such as that of a stored
-    /// MQTT session, and arrive later.
+    /// Returns true if the request's class is `ctrl` or `bulk`. After a timeout, such a request may still be in a
+    /// queue, such as that of a stored MQTT session, and may arrive later.
     #[must_use]
     pub const fn may_be_queued(&self) -> bool {
         self.is_reliable
     }
 
-    /// Returns the brokers that the request has not reached so far, because of a cut.
+    /// Returns the brokers that the request has not yet reached because of an outage.
     #[must_use]
     pub fn unreached(&self) -> Option<Unreached> {
         lock(&self.client.inner().state).requests.get(&self.number)?.unreached.clone()

@@ -34,10 +34,11 @@ use crate::options::{ConnectOptions, Identity, PemSource};
 use crate::sync::lock;
 use crate::tls;
 
-/// Seals and opens messages with the key of one agent. It needs no connection.
+/// *Seals* (signs and encrypts) and *opens* (decrypts and verifies) messages with one client's key. A sealer needs no
+/// connection.
 ///
-/// Share one value among all subscriptions of a program, because it remembers the messages that it has opened. It follows
-/// renewals of its certificate. After a change of the key, make a new one.
+/// Share one sealer among all subscriptions of an application, because it detects replays by remembering the messages
+/// that it has opened. A sealer picks up renewals of its certificate. After the key changes, create a new sealer.
 ///
 /// ```no_run
 /// # async fn example(client: glocal_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -76,7 +77,7 @@ pub struct Sealer {
     refused: AtomicU64,
 }
 
-/// A sealed message, as its sender keeps it to open the replies.
+/// A sealed message. The sender keeps this value to open the replies.
 #[derive(Clone)]
 pub struct Sealed {
     envelope: Bytes,
@@ -99,7 +100,8 @@ pub struct Opened {
 }
 
 impl Sealer {
-    /// Reads certificate, key and root. The result accepts senders of the own tenant under the root.
+    /// Reads the certificate, the key and the root. The sealer accepts senders that belong to its own tenant and whose
+    /// certificates lead to that root.
     ///
     /// # Errors
     /// [`SealError`] with the file's name.
@@ -120,10 +122,11 @@ impl Sealer {
         })
     }
 
-    /// Accepts only the senders in these files, instead of those under the root.
+    /// Accepts only the senders that these files name, instead of the senders whose certificates lead to the root.
     ///
-    /// A file with leaf certificates pins their keys, whatever their tenant and expiry; its CAs are ignored. A file with only CAs accepts
-    /// the clients of the own tenant that these CAs have certified.
+    /// A file with leaf certificates pins their keys, regardless of their tenant and expiry. Any CAs in such a file are
+    /// ignored. A file with only CAs admits the clients of the sealer's tenant whose certificates these CAs have
+    /// issued.
     ///
     /// # Errors
     /// [`SealError`] with the file's name.
@@ -131,13 +134,13 @@ impl Sealer {
         Ok(Self { senders: Senders::read(files)?, ..self })
     }
 
-    /// Returns the agent whose key this is.
+    /// Returns the identity of the client that owns the sealer's key.
     #[must_use]
     pub const fn agent(&self) -> &Agent {
         &self.own
     }
 
-    /// Returns false if the own key is not of P-256. Such a key can seal, but cannot open messages or replies.
+    /// Returns false if the sealer's key is not a P-256 key. Such a key can seal, but cannot open messages or replies.
     #[must_use]
     pub const fn can_open(&self) -> bool {
         self.key.is_some()
@@ -149,7 +152,8 @@ impl Sealer {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Signs a payload for a subject, and encrypts it for 1 to 64 recipients. The sender can open it only if it is one of them.
+    /// Signs a payload for a subject, and encrypts it for 1 to 64 recipients. The sender can open the message only if
+    /// it is also a recipient.
     ///
     /// # Errors
     /// [`SealError`].
@@ -167,7 +171,8 @@ impl Sealer {
         Ok(envelope)
     }
 
-    /// Opens the payload of a message that has just arrived on `subject`. Refuses repeats, and messages older than five minutes.
+    /// Opens the payload of a message that has just arrived on `subject`. Refuses replays, and messages older than five
+    /// minutes.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -175,10 +180,11 @@ impl Sealer {
         self.count(self.open_at(subject, envelope, now()))
     }
 
-    /// Opens a stored message or a file, however old, and any number of times. Compare [`Opened::id`] to find repeats.
+    /// Opens a stored message or a file, at any age and any number of times. Compare [`Opened::id`] to detect
+    /// duplicates.
     ///
-    /// Schedules and dead letters are stored under other subjects than they were sealed for. For them, pass no `subject`, and use
-    /// [`Opened::subject`].
+    /// Scheduled messages and dead letters are stored under a different subject from the one that they were sealed for.
+    /// For these messages, pass `None` as `subject`, and read [`Opened::subject`].
     ///
     /// # Errors
     /// [`OpenError`].
@@ -186,7 +192,7 @@ impl Sealer {
         self.count(self.open_message(subject, envelope, agents::Arrival::Stored))
     }
 
-    /// Opens a reply. It must be for this request, and from one of its recipients.
+    /// Opens a reply. The reply must belong to this request, and must come from one of the request's recipients.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -337,19 +343,20 @@ impl Sealed {
 }
 
 impl Opened {
-    /// Returns the clear payload.
+    /// Returns the decrypted payload.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         &self.payload
     }
 
-    /// Returns the signed subject: a raw name of the own tenant, or `T.<tenant>.<raw>`. A reply has that of its request.
+    /// Returns the signed subject. It is a plain subject of the sealer's tenant, or `T.<tenant>.<raw>`. A reply has the
+    /// subject of its request.
     #[must_use]
     pub fn subject(&self) -> &str {
         &self.shown
     }
 
-    /// Returns the agent that has signed the message.
+    /// Returns the client that signed the message.
     #[must_use]
     pub const fn sender(&self) -> &Agent {
         &self.sender
@@ -361,7 +368,7 @@ impl Opened {
         SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(self.time.0).unwrap_or_default())
     }
 
-    /// Returns the random id that the sender has chosen. It identifies a message together with the sender.
+    /// Returns the random id that the sender has chosen. The id and the sender together identify a message.
     #[must_use]
     pub const fn id(&self) -> [u8; 16] {
         self.id

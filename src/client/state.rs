@@ -90,7 +90,7 @@ pub enum Event {
     Denied(Denied),
     /// The broker is about to stop. The client reconnects after that.
     Goodbye {
-        /// Reason code from the catalogue.
+        /// Reason code from `docs/reference/deny-reasons.md`.
         code: String,
         /// Text of the reason.
         text: String,
@@ -116,8 +116,10 @@ pub enum Event {
         /// Description of the refusal.
         reason: String,
     },
-    /// A publish has reached some subscribers, and has missed others whose broker is out of reach. If it has missed its stream or
-    /// all subscribers, the event is [`Event::Denied`] with the code `unreachable`. Its subject is empty.
+    /// A publish reached some subscribers, but missed others whose broker is unreachable.
+    ///
+    /// If a publish missed its stream or all its subscribers, the event is instead [`Event::Denied`], with the code
+    /// `unreachable` and an empty subject.
     Unreached(Unreached),
 }
 
@@ -130,7 +132,8 @@ pub struct Statistics<N = u64> {
     pub acknowledged: N,
     /// Publishes without an acknowledgement when their connection was lost.
     pub unacknowledged: N,
-    /// Refusals by a broker, of publishes and subscriptions, and publishes that have [failed](Unreached::is_failure) in a cut.
+    /// Publishes and subscriptions that a broker refused, plus publishes that [failed](Unreached::is_failure) because
+    /// of an outage.
     pub denied: N,
     /// Messages received.
     pub delivered: N,

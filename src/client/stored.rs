@@ -29,9 +29,9 @@ pub struct StoredMessage {
     pub headers: Headers,
     /// The payload.
     pub payload: Bytes,
-    /// Place and time of its first store.
+    /// Place and time at which the message was first stored.
     pub origin: Origin,
-    /// The headers as they are stored, from `NATS/1.0` on.
+    /// The header block exactly as it is stored, starting with `NATS/1.0`.
     pub header_block: Bytes,
 }
 

@@ -1,7 +1,7 @@
 //! Client of the JetStream API for durable streams. It talks to the tenant's *home*, the broker that stores its streams, or to a *site*, a
 //! further store. `docs/develop/streams.md` describes the guarantees.
 //!
-//! Every call waits for the home's answer, which follows the commit. No call is repeated silently.
+//! Every call waits for the store's response, which follows the commit. No call is silently retried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,8 @@ pub use stream_config::{Discard, Retention, StreamConfig};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Access to the streams of the client's tenant: those of its home, or those of [one site](Self::at_site).
+/// Handle for the streams of the client's tenant. The handle addresses either the tenant's *home*, the broker that
+/// stores its streams, or [one site](Self::at_site), an additional store.
 ///
 /// Where a method names an [`crate::ErrorKind`] as its error, [`StreamError::kind`] returns it.
 ///
@@ -101,7 +102,7 @@ pub struct Stored {
     pub duplicate: bool,
 }
 
-/// A [`Stored`] with the store that has the message.
+/// Like [`Stored`], but also names the store that holds the message.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Confirmed {
@@ -115,16 +116,18 @@ pub struct Confirmed {
     /// Site that has stored the message; `None` for the home.
     #[serde(default, rename = "domain", deserialize_with = "json::site")]
     pub site: Option<String>,
-    /// New value of the counter, in a stream with `allow_msg_counter`. An agent that may not read the subject gets none.
+    /// New value of the counter, in a stream with `allow_msg_counter`. It is `None` if the client may not read the
+    /// subject.
     #[serde(default, rename = "val")]
     pub total: Option<String>,
 }
 
-/// A publish that is sent and not yet answered.
+/// A publish that has been sent, and is waiting for the store's confirmation.
 #[derive(Debug)]
 pub struct Storing(Replies);
 
-/// Receiver of the messages of one pull. Messages that arrive after it is dropped stay leased until `ack_wait` is over.
+/// Receiver for the messages of one pull. Messages that arrive after it is dropped are not redelivered until `ack_wait`
+/// has passed.
 #[derive(Debug)]
 pub struct Pull {
     replies: Replies,
@@ -138,7 +141,8 @@ pub struct Pull {
 /// One delivery of a stored message.
 #[derive(Clone, Debug)]
 pub struct Pulled {
-    /// The message. Its reply subject identifies the lease.
+    /// The message. Its reply subject identifies the *lease*, which reserves the message for this worker until
+    /// `ack_wait` has passed.
     pub message: Message,
     /// Sequence of the message in the stream.
     pub seq: u64,
@@ -146,21 +150,21 @@ pub struct Pulled {
     pub deliveries: u32,
 }
 
-/// Answer of a worker to a delivery.
+/// A worker's acknowledgement of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledgement<'a> {
     /// `+ACK`: the message is processed.
     Done,
     /// `-NAK`: the message is delivered again after this delay.
     Retry(Duration),
-    /// `+WPI`: the lease starts again.
+    /// `+WPI`: the work is still in progress, and the `ack_wait` timer restarts.
     InProgress,
     /// `+TERM`: the message becomes a dead letter, for this reason.
     Terminate(&'a str),
 }
 
 impl Client {
-    /// Returns access to the tenant's streams. `timeout` limits the wait for each answer. For slow paths, see
+    /// Returns a handle for the tenant's streams. `timeout` limits the wait for each response. For slow paths, see
     /// [`Streams::patient`].
     #[must_use]
     pub fn streams(&self, timeout: Duration) -> Streams {
@@ -169,11 +173,14 @@ impl Client {
 }
 
 impl Streams {
-    /// Returns access to the streams and buckets of a site, or of the `home`. It works from any broker that reaches the site.
+    /// Returns a handle for the streams and buckets of one site. The name `home` selects the home. The handle works
+    /// from any broker that can reach the site.
     ///
-    /// Its publishes are stored there or nowhere. A site takes only those that enter at its own broker, and the changes of its
-    /// buckets. Without a site, a publish is stored at the site of the client's broker if a stream there has the subject, and
-    /// otherwise at the home.
+    /// A publish through this handle is stored at that site or not at all. A site accepts only publishes that enter the
+    /// mesh at its own broker, and changes to its buckets.
+    ///
+    /// A handle without a site stores a publish at the site on the client's broker, if a stream there has the subject.
+    /// Otherwise the home stores the publish.
     ///
     /// ```no_run
     /// # async fn example(streams: glocal_client::Streams) -> Result<(), glocal_client::StreamError> {
@@ -186,7 +193,8 @@ impl Streams {
     /// ```
     ///
     /// # Errors
-    /// [`crate::ErrorKind::BadRequest`] for a malformed name. Only a request finds out whether the site exists.
+    /// [`crate::ErrorKind::BadRequest`] for a malformed name. This method does not check that the site exists, so only
+    /// a later request detects a missing site.
     pub fn at_site(&self, site: &str) -> Result<Self, StreamError> {
         site::check(site).map_err(bad_request)?;
         Ok(Self { site: Some(site.into()), ..self.clone() })
@@ -198,21 +206,21 @@ impl Streams {
         self.site.as_deref()
     }
 
-    /// Returns the same access with another limit for each answer.
+    /// Returns a handle for the same store, with another timeout for each response.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
 
-    /// Returns the same access, whose timeout limits only the time without progress. A call then waits while messages to
-    /// or from the store are in transit, and [`Self::send`] [paces](Client::pace) large messages. Transfers of objects,
-    /// lists and watches always work like this.
+    /// Returns a handle for the same store, whose timeout counts only the time without progress. A call then keeps
+    /// waiting while messages to or from the store are in transit, and [`Self::send`] [paces](Client::pace) large
+    /// messages. Object transfers, lists and watches always work this way.
     #[must_use]
     pub fn patient(&self) -> Self {
         Self { is_patient: true, ..self.clone() }
     }
 
-    /// Returns true if this access is [patient](Self::patient).
+    /// Returns true if this handle is [patient](Self::patient).
     #[must_use]
     pub const fn is_patient(&self) -> bool {
         self.is_patient
@@ -226,7 +234,7 @@ impl Streams {
         self.request_many(publish, 1).await?.next().await
     }
 
-    /// Works as [`Client::request_many`], with the timeout of this access.
+    /// Works as [`Client::request_many`], with the timeout of this handle.
     ///
     /// # Errors
     /// [`RequestError`] if the request cannot be sent.
@@ -244,8 +252,8 @@ impl Streams {
         }
     }
 
-    /// Sends any request of the JetStream API, and returns its answer. `request` is the subject after `$JS.API.`, such as
-    /// `USAGE` or `STREAM.INFO.jobs`.
+    /// Sends any request of the JetStream API, and returns the response. `request` is the subject after `$JS.API.`,
+    /// such as `USAGE` or `STREAM.INFO.jobs`.
     ///
     /// # Errors
     /// [`StreamError`].
@@ -254,8 +262,8 @@ impl Streams {
         parse(&self.request(publish).await?)
     }
 
-    /// Changes some settings in one step of the home. `request` is `STREAM.UPDATE.<stream>` with a JSON merge patch
-    /// (RFC 7396), or `CONSUMER.CREATE.<stream>.<consumer>` with such a patch under `config`.
+    /// Changes selected settings atomically. `request` is `STREAM.UPDATE.<stream>` with a JSON merge patch (RFC 7396)
+    /// as the body, or `CONSUMER.CREATE.<stream>.<consumer>` with such a patch under `config`.
     ///
     /// # Errors
     /// [`StreamError`].
@@ -266,11 +274,14 @@ impl Streams {
         parse(&self.request(publish).await?)
     }
 
-    /// Has the home check a set of changes as a whole, and with `makes` also make them. `docs/reference/jetstream.md` describes the body and the
-    /// answer. `request` is the first of the changes. Only a home whose `USAGE` has `changes` may get it.
+    /// Asks the home to validate a set of changes as a whole. If `makes` is true, the home also applies the changes.
+    /// `request` is the first request in the set.
+    ///
+    /// Send a set only if the home's response to `USAGE` contains `changes`. `docs/reference/jetstream.md` describes
+    /// the body and the response.
     ///
     /// # Errors
-    /// [`StreamError`], unless only single changes are refused.
+    /// [`StreamError`]. The refusal of individual changes is not an error, and appears in the response.
     pub async fn change_set(&self, request: &str, body: String, makes: bool) -> Result<Value, StreamError> {
         let mut publish = control(self.api_subject(request), body);
         // The header is constant, so adding it cannot fail.
@@ -278,8 +289,8 @@ impl Streams {
         parse(&self.request(publish).await?)
     }
 
-    /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`. An item that exists all the time
-    /// comes once, even if others are created or deleted meanwhile.
+    /// Returns the items under `key` from all pages of a list, such as `streams` of `STREAM.LIST`. An item that exists
+    /// throughout the listing appears exactly once, even if other items are created or deleted meanwhile.
     ///
     /// # Errors
     /// [`StreamError`].
@@ -302,7 +313,8 @@ impl Streams {
         self.send(publish).await?.stored().await
     }
 
-    /// Stores a result and acknowledges up to 64 jobs in one step: after a crash, all of it has happened or nothing.
+    /// Stores a result and acknowledges up to 64 jobs atomically. After a crash, either all of these changes have
+    /// happened or none.
     ///
     /// # Errors
     /// [`StreamError::Stale`] if one of the jobs was delivered again meanwhile. Otherwise as [`Storing::stored`].
@@ -315,7 +327,7 @@ impl Streams {
         self.publish(result).await
     }
 
-    /// Publishes a message without waiting for the answer, so that many messages can share one commit.
+    /// Publishes a message without waiting for the confirmation, so that many messages can share one commit.
     ///
     /// # Errors
     /// [`StreamError::Request`].
@@ -349,7 +361,7 @@ impl Streams {
         Ok(Pull { replies, timeout: self.timeout, remaining: batch, is_served: false, is_unanswered: false })
     }
 
-    /// Answers a delivery, and waits until the answer is stored.
+    /// Acknowledges a delivery, and waits until the acknowledgement is stored.
     ///
     /// # Errors
     /// [`StreamError::Stale`] if the message was delivered again meanwhile.
@@ -357,7 +369,7 @@ impl Streams {
         self.acknowledge_subject(pulled.message.reply().ok_or(StreamError::Malformed)?, how).await
     }
 
-    /// Answers the delivery with this reply subject, as [`Self::acknowledge`] does.
+    /// Acknowledges the delivery with this reply subject, as [`Self::acknowledge`] does.
     ///
     /// # Errors
     /// As [`Self::acknowledge`].
@@ -394,7 +406,7 @@ impl Storing {
         self.answer().await
     }
 
-    /// Waits as [`Self::stored`] does, and also tells which store has the message.
+    /// Waits as [`Self::stored`] does, and also returns which store holds the message.
     ///
     /// # Errors
     /// As [`Self::stored`].
@@ -402,7 +414,7 @@ impl Storing {
         Confirmed::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
     }
 
-    /// Waits as [`Self::stored`] does. The answer is not lost if the future is dropped.
+    /// Waits as [`Self::stored`] does, but is cancel-safe: the response is not lost if the future is dropped.
     ///
     /// # Errors
     /// As [`Self::stored`].
@@ -412,8 +424,8 @@ impl Storing {
 }
 
 impl Pulled {
-    /// Returns the time at which the message was stored, in nanoseconds since 1970. It tells apart the messages that have had one
-    /// sequence, before and after their stream was restored or made again.
+    /// Returns the time at which the message was stored, in nanoseconds since 1970. The time distinguishes messages
+    /// that got the same sequence before and after their stream was restored or recreated.
     #[must_use]
     pub fn stored_ns(&self) -> Option<u64> {
         Some(Lease::parse(self.message.reply()?)?.stored_ns)
@@ -427,7 +439,7 @@ impl Pulled {
         Some(Origin::among(|| origin::lines(self.message.header_block()), own))
     }
 
-    /// Returns the number of this delivery among all of its consumer.
+    /// Returns the consumer sequence, which numbers all deliveries of the consumer.
     #[must_use]
     pub fn delivery(&self) -> Option<u64> {
         Some(Lease::parse(self.message.reply()?)?.delivery)
@@ -441,7 +453,8 @@ impl Pulled {
 }
 
 impl Pull {
-    /// Returns true if the client's own broker has ended the pull, because the home has not answered. Messages may be waiting.
+    /// Returns true if the client's own broker ended the pull because the store did not respond. Messages may still be
+    /// waiting at the store.
     #[must_use]
     pub const fn is_unanswered(&self) -> bool {
         self.is_unanswered
@@ -450,7 +463,7 @@ impl Pull {
     /// Waits for the next message. Returns `None` at the end of the pull.
     ///
     /// # Errors
-    /// [`StreamError::Status`] if the home refuses or cancels the pull.
+    /// [`StreamError::Status`] if the store refuses or cancels the pull.
     pub async fn next(&mut self) -> Result<Option<Pulled>, StreamError> {
         if self.remaining == 0 {
             return Ok(None);

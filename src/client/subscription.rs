@@ -18,10 +18,11 @@ use crate::progress::{expiry, within};
 use crate::state::{Entry, Inner, UNLIMITED};
 use crate::sync::lock;
 
-/// A subscription to make; see [`Client::subscribe_with`].
+/// Options of a new subscription; see [`Client::subscribe_with`].
 #[derive(Clone, Debug, Default)]
 pub struct Subscribe {
-    /// Filter, raw or qualified. `*` matches one token, a final `>` one or more.
+    /// Filter, either plain or qualified with a tenant and a class. `*` matches one token, and a final `>` matches one
+    /// or more.
     pub filter: String,
     /// Queue group: one member in the whole mesh receives each message.
     pub queue: Option<String>,
@@ -132,8 +133,8 @@ pub(crate) fn send_unsubscribe(inner: &Inner, sid: u32, max: Option<u64>) {
 }
 
 impl Subscription {
-    /// Waits for the next message. Returns `None` after the end: unsubscribed, refused ([`Subscription::denied`]) or
-    /// closed.
+    /// Waits for the next message. Returns `None` once the subscription is over, because it was cancelled or refused
+    /// ([`Subscription::denied`]), or because the client is closed.
     pub async fn next(&mut self) -> Option<Message> {
         self.entry.queue.next().await.ok().map(|delivery| Message::new(delivery, self.client.clone()))
     }
@@ -168,7 +169,8 @@ impl Subscription {
         self.entry.queue.len()
     }
 
-    /// Returns the broker's refusal if it ended the subscription: after a policy change or a reconnect.
+    /// Returns the broker's refusal, if a refusal ended the subscription. A broker can refuse an active subscription
+    /// after a policy change or a reconnect.
     #[must_use]
     pub fn denied(&self) -> Option<Denied> {
         match self.entry.queue.ended() {
@@ -177,7 +179,7 @@ impl Subscription {
         }
     }
 
-    /// Ends the subscription after `max` more messages.
+    /// Unsubscribes after `max` more messages.
     pub fn unsubscribe_after(&self, max: u64) {
         if max == 0 {
             return self.unsubscribe();
@@ -188,14 +190,14 @@ impl Subscription {
         send_unsubscribe(self.client.inner(), self.entry.sid, Some(in_all));
     }
 
-    /// Ends the subscription now. Buffered messages can still be read.
+    /// Unsubscribes now. Buffered messages can still be read.
     pub fn unsubscribe(&self) {
         forget(self.client.inner(), self.entry.sid);
         self.entry.queue.end(End::Closed);
     }
 
-    /// Ends the subscription at the broker and waits until all messages sent before are buffered. They can still be
-    /// read.
+    /// Unsubscribes at the broker, and waits until all messages that the broker has already sent are buffered. These
+    /// messages can still be read.
     ///
     /// # Errors
     /// [`FlushError`]; the subscription has ended in any case.

@@ -277,7 +277,7 @@ impl ConnectOptions {
     /// Reads the trusted roots.
     ///
     /// # Errors
-    /// The error of their file.
+    /// The error of reading the root certificate file.
     #[doc(hidden)]
     pub fn root_certificates(&self) -> Result<Vec<rustls_pki_types::CertificateDer<'static>>, crate::ConnectError> {
         certificates("root certificate", &self.root)

@@ -1,7 +1,8 @@
 //! Reports publishes that have missed a broker because it was unreachable, as in a network partition.
 //!
-//! Subscribers in reach always get the message. The publish has *failed* if it has missed its stream, or if nobody has got it. A
-//! failure is reported like a refusal, with the code `unreachable`. Any other miss is an [`crate::Event::Unreached`].
+//! Reachable subscribers always receive the message. The publish has *failed* if it missed its stream, or if nobody
+//! received it. A failure is reported like a refusal, with the code `unreachable`. Any other miss is reported as
+//! [`crate::Event::Unreached`].
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use glocal_wire::control;
 
 use crate::error::Denied;
 
-/// Brokers that have not got a message.
+/// Report about the brokers that a message did not reach because of an outage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unreached {
@@ -18,19 +19,20 @@ pub struct Unreached {
     pub brokers: u32,
     /// True if one of them has the stream that stores the message.
     pub stream: bool,
-    /// True if the client's broker does not know whether [`Self::broker`] wants the message.
+    /// True if the client's broker does not know whether [`Self::broker`] has a receiver for the message.
     pub presumed: bool,
     /// True if the message was sent to [`Self::broker`], which has not acknowledged it. It may have arrived.
     pub sent: bool,
-    /// True if subscribers in reach have got the message.
+    /// True if reachable subscribers received the message.
     pub delivered: bool,
-    /// Name of the home, or else of one of the brokers. The holder of a grant does not learn it.
+    /// Name of one unreached broker. If the home is among these brokers, this is the home. A client that publishes
+    /// under a grant does not learn the name.
     pub broker: Option<String>,
-    /// Name of the edge that is down on the way to that broker.
+    /// Name of the edge that is down on the path to that broker.
     pub edge: Option<String>,
 }
 
-/// Numbers of a client's publishes that have missed a broker. Requests do not count.
+/// Counts of a client's publishes that missed an unreachable broker. Requests do not count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnreachedTotals {
@@ -51,7 +53,7 @@ impl Unreached {
         Self { brokers, stream, presumed, sent, delivered, broker: named(broker), edge: named(edge) }
     }
 
-    /// Returns true if the message has missed its stream, or if nobody has got it.
+    /// Returns true if the message missed its stream, or if nobody received it.
     #[must_use]
     pub const fn is_failure(&self) -> bool {
         self.stream || !self.delivered

@@ -10,7 +10,7 @@ use super::BucketError;
 use crate::limits::BUCKET_NAME_BYTES_MAX;
 use crate::streams::{CopyInfo, Source, StreamConfig, StreamInfo, nanos};
 
-/// Contents of a bucket. Each kind has its own names.
+/// Kind of a bucket. Each kind has its own namespace for bucket names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BucketKind {
     /// Keys with values, in the stream `KV_<bucket>`.
@@ -22,7 +22,7 @@ pub enum BucketKind {
 /// Settings of a bucket. `None` means the default for a new bucket, and no change for an update. Zero means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketConfig {
-    /// Text for people.
+    /// Human-readable description.
     pub description: Option<String>,
     /// Age at which a value or an object is deleted.
     pub ttl: Option<Duration>,
@@ -32,7 +32,7 @@ pub struct BucketConfig {
     pub history: Option<u64>,
     /// Key-value only: maximum size of a value and its headers.
     pub max_value_bytes: Option<u64>,
-    /// Key-value only: lifetime of the marker that tells watchers of an expired key. With zero, there is no marker.
+    /// Key-value only: lifetime of the marker that tells watchers that a key has expired. Zero disables these markers.
     pub marker_ttl: Option<Duration>,
 }
 
@@ -42,25 +42,26 @@ pub struct BucketConfig {
 pub struct BucketInfo {
     /// Name of the bucket.
     pub name: String,
-    /// Name of its stream.
+    /// Name of the stream that holds the bucket.
     pub stream: String,
-    /// Settings. Those without a limit are `None`.
+    /// Settings of the bucket. A limit that is not set is `None`.
     pub config: BucketConfig,
-    /// Number of stored messages: revisions and markers, or chunks and descriptions.
+    /// Number of stored messages. These are revisions and delete markers, or chunks and object metadata.
     pub messages: u64,
     /// Size of these messages.
     pub bytes: u64,
     /// Revision of the latest change.
     pub revision: u64,
-    /// Time of the creation.
+    /// Creation time.
     pub created: SystemTime,
     /// True if the bucket refuses all changes.
     pub is_sealed: bool,
     /// Bucket that this one mirrors.
     pub origin: Option<Source>,
-    /// State of the mirror, if the bucket is one. It names the origin by its stream.
+    /// Replication state, if the bucket is a mirror. The state identifies the origin by the name of its stream.
     pub mirror: Option<CopyInfo>,
-    /// True if [`crate::Streams::create_bucket_mirror`] has just made the mirror, and the origin has not told its settings.
+    /// True if [`crate::Streams::create_bucket_mirror`] has just created the mirror without learning the origin's
+    /// settings.
     pub lacks_origin_settings: bool,
 }
 
@@ -122,7 +123,8 @@ impl BucketKind {
 }
 
 impl BucketConfig {
-    /// Returns the configuration that these settings give the stream of a bucket. `old` is that of an existing bucket.
+    /// Returns the configuration of the stream for a bucket with these settings. `old` is the stream configuration of
+    /// an existing bucket.
     ///
     /// # Errors
     /// [`BucketError::Invalid`].

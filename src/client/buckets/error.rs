@@ -18,19 +18,20 @@ pub enum BucketError {
     /// The bucket does not exist. If the caller has named a site, the name is `NAME@SITE`.
     #[error("there is no bucket '{0}'")]
     NoBucket(String),
-    /// The bucket is a mirror, and this origin, which takes its changes, is out of reach.
+    /// The bucket is a mirror, and its origin is unreachable. Only the origin accepts changes. Contains the origin's
+    /// name.
     #[error("a mirror is changed at its origin, and {0} is out of reach")]
     OriginAway(String),
-    /// The bucket is a mirror that is known to lack contents of its origin. So it cannot tell that a key or an object is absent, and
-    /// cannot list them.
+    /// The bucket is a mirror that is known to lack some contents of its origin. The mirror can therefore neither
+    /// confirm that a key or an object is absent, nor list its contents.
     #[error("the mirror {mirror} is incomplete, so it cannot tell what its origin has: {reason}")]
     Incomplete {
         /// Name of the mirror, as `NAME@SITE` if the caller has named a site.
         mirror: String,
-        /// Its backlog, its state, and the cause.
+        /// Description of the mirror's backlog and state, with the cause.
         reason: String,
     },
-    /// The bucket was created again or restored from a backup during a watch or a read, or a mirror has begun again.
+    /// The bucket was recreated or restored from a backup during a watch or a read, or a mirror has started over.
     #[error("the bucket '{0}' was replaced, so its revisions have another meaning")]
     Replaced(String),
     /// The condition of a change does not hold. Nothing is stored.
@@ -45,12 +46,12 @@ pub enum BucketError {
     /// The condition of a change of an object does not hold. Nothing has changed.
     #[error("the object '{0}' is not the expected one")]
     Unexpected(String),
-    /// The chunks of an object do not agree with its description, or the description is malformed.
+    /// The chunks of an object do not match its metadata, or the metadata is malformed.
     #[error("the object '{name}' is damaged: {reason}")]
     Damaged {
         /// Name of the object.
         name: String,
-        /// The difference.
+        /// Description of the damage.
         reason: String,
     },
     /// A link does not lead to an object.
@@ -58,10 +59,10 @@ pub enum BucketError {
     Link {
         /// Name of the link.
         name: String,
-        /// The cause, as the rest of the sentence.
+        /// The cause, worded as the end of the error message.
         reason: String,
     },
-    /// An upload ended before its object was stored. An earlier object of this name is unchanged.
+    /// An upload failed before its object was stored. An earlier object with this name is unchanged.
     #[error("the object was not stored")]
     NotStored(#[source] Box<Self>),
     /// The reader of [`crate::ObjectStore::put`] failed.
@@ -70,8 +71,8 @@ pub enum BucketError {
 }
 
 impl BucketError {
-    /// Returns the kind of the home's refusal, as [`StreamError::kind`] does. A refusal that has a variant of its own, such as
-    /// [`Self::NoBucket`], gives `None`.
+    /// Returns the kind of the store's refusal, as [`StreamError::kind`] does. Returns `None` for a refusal that has
+    /// its own variant, such as [`Self::NoBucket`].
     #[must_use]
     pub fn kind(&self) -> Option<ErrorKind> {
         match self {

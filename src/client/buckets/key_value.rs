@@ -22,11 +22,11 @@ use crate::stored::StoredMessage;
 
 const OPERATION: &str = "KV-Operation";
 
-/// An open key-value bucket; see [`crate::Streams::key_value`]. A change returns its revision when it is on disk, and
-/// is never repeated silently.
+/// An open key-value bucket; see [`crate::Streams::key_value`]. A change returns its revision once it is on disk. The
+/// client never silently retries a change.
 ///
-/// A mirror answers reads and watches itself. It sends changes to its origin, and shows them a moment later. While it is known to
-/// lack contents, lists and reads that find nothing fail with [`BucketError::Incomplete`].
+/// A mirror serves reads and watches locally. It sends changes to its origin, and shows them a moment later. While a
+/// mirror is known to be incomplete, lists fail with [`BucketError::Incomplete`], and so do reads that find nothing.
 ///
 /// ```no_run
 /// # async fn example(streams: glocal_client::Streams) -> Result<(), glocal_client::BucketError> {
@@ -64,9 +64,9 @@ pub struct KeyValue {
 pub struct Entry {
     /// The key.
     pub key: String,
-    /// The value; empty for a marker.
+    /// The value. It is empty for a delete marker.
     pub value: Bytes,
-    /// Number of the change. All keys of a bucket share one counter.
+    /// Revision number. All keys of a bucket share one counter.
     pub revision: u64,
     /// Time at which the home stored the change.
     pub time: SystemTime,
@@ -87,14 +87,14 @@ pub enum Change {
     Purge,
 }
 
-/// State that a key must have for a change.
+/// Precondition that a key must meet for a change to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Any state.
     Always,
     /// The key has no value: it is new, deleted or expired.
     Absent,
-    /// The latest revision of the key is this one. With 0, the bucket has no revision of the key.
+    /// The key's latest revision is this number. With 0, the bucket must have no revision of the key.
     Revision(u64),
 }
 
@@ -108,13 +108,14 @@ pub struct Watch {
 /// Event of a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Watched {
-    /// A revision. Each one is higher than the one before.
+    /// A revision. Each revision number is higher than the previous one.
     Entry(Entry),
-    /// The watch has returned all that was stored before. It comes once. A mirror sends it only when it is complete.
+    /// The watch has returned all existing entries. This event occurs once. On a mirror, it occurs only when the mirror
+    /// is complete.
     CaughtUp,
-    /// An attempt to reach the home has failed. The watch tries again, and continues where it was.
+    /// An attempt to reach the store has failed. The watch retries, and resumes at its position.
     Interrupted(StreamError),
-    /// The home answers again.
+    /// The store responds again.
     Resumed,
 }
 
@@ -130,7 +131,8 @@ impl KeyValue {
         }
     }
 
-    /// Opens the bucket that takes the changes: the origin of a mirror, or else this one. Its reads are never behind.
+    /// Opens the bucket that accepts changes. For a mirror, that bucket is the origin, and otherwise it is this bucket.
+    /// Reads from the returned bucket are never stale.
     ///
     /// # Errors
     /// [`BucketError::OriginAway`], [`BucketError::NoBucket`], or [`BucketError::Invalid`] if the origin is a mirror, too.
@@ -150,8 +152,11 @@ impl KeyValue {
         self.bucket.title()
     }
 
-    /// Returns the time for which the bucket keeps a revision with the time to live `ttl`, by the settings with which it was
-    /// opened. With a history, that is at least the lifetime of markers. It is at most the bucket's own time to live.
+    /// Returns how long the bucket keeps a revision whose time to live is `ttl`. The result is based on the settings
+    /// that the bucket had when it was opened.
+    ///
+    /// In a bucket with a history, the result is at least the lifetime of markers. The result never exceeds the
+    /// bucket's own time to live.
     #[must_use]
     pub fn lifetime(&self, ttl: Duration) -> Duration {
         let shortest = self.marker_ttl.filter(|_| self.has_history).map_or(0, |marker_ttl| marker_ttl.as_secs());
@@ -167,7 +172,7 @@ impl KeyValue {
         self.bucket.find(read).await
     }
 
-    /// Returns one revision of a key, which may be a marker. Returns `None` if the key does not have it.
+    /// Returns one revision of a key, which may be a delete marker. Returns `None` if the key has no such revision.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -188,7 +193,7 @@ impl KeyValue {
         self.put_with(key, value, Condition::Always, None).await
     }
 
-    /// Sets the value of a key that has none.
+    /// Sets the value of a key, if the key has no value.
     ///
     /// # Errors
     /// As [`Self::put_with`].
@@ -208,8 +213,8 @@ impl KeyValue {
     /// [`Self::lifetime`].
     ///
     /// # Errors
-    /// [`BucketError::Conflict`] if the condition does not hold. In a bucket with a history, `ttl` needs
-    /// [`Condition::Absent`], because the value before would return at the expiry.
+    /// [`BucketError::Conflict`] if the condition does not hold. In a bucket with a history, `ttl` requires
+    /// [`Condition::Absent`], because the previous value would reappear when the new one expires.
     pub async fn put_with(
         &self,
         key: &str,
@@ -223,7 +228,8 @@ impl KeyValue {
     /// Works as [`Self::put_with`], and stores headers that describe the value, such as `Content-Encoding`.
     ///
     /// # Errors
-    /// As [`Self::put_with`]. Names that begin with `Nats-`, `Glocal-` or `KV-` are [`BucketError::Invalid`].
+    /// As [`Self::put_with`]. A header name that begins with `Nats-`, `Glocal-` or `KV-` causes
+    /// [`BucketError::Invalid`].
     pub async fn put_with_headers(
         &self,
         key: &str,
@@ -243,7 +249,7 @@ impl KeyValue {
         self.store(key, publish, condition).await
     }
 
-    /// Deletes a key, and keeps its history. The marker is stored even if the key has no value.
+    /// Deletes a key, and keeps its history. Stores a delete marker even if the key has no value.
     ///
     /// # Errors
     /// [`BucketError::Conflict`] if the condition does not hold.
@@ -252,7 +258,8 @@ impl KeyValue {
         self.store(key, marker, condition).await
     }
 
-    /// Deletes a key with its history. Only the marker stays, for `ttl` or as long as values do.
+    /// Deletes a key with its history. Only a delete marker remains. The marker expires after `ttl`, or without `ttl`
+    /// when a value would.
     ///
     /// # Errors
     /// [`BucketError::Conflict`] if the condition does not hold.
@@ -262,11 +269,13 @@ impl KeyValue {
         self.store(key, with_ttl(marker, ttl)?, condition).await
     }
 
-    /// Removes the markers of deleted, purged and expired keys that are at least `older_than` old, with the history of these keys.
-    /// Returns their number. This also works in a full bucket. A watcher that has not read a marker yet misses the deletion.
+    /// Removes the markers of deleted, purged and expired keys, together with the history of these keys. Only markers
+    /// that are at least `older_than` old are removed. Returns the number of removed markers.
+    ///
+    /// Compaction also works in a full bucket. A watcher that has not yet read a removed marker misses that deletion.
     ///
     /// # Errors
-    /// The error of a request. The markers before it are removed.
+    /// The error of a failed request. The markers that were processed before the failure are removed.
     pub async fn compact(&self, older_than: Duration) -> Result<u64, BucketError> {
         let bucket = self.origin().await?.bucket;
         let selection = Selection { headers_only: true, ..self.selection(">", WatchFrom::Latest)? };
@@ -304,7 +313,7 @@ impl KeyValue {
         Ok(Names { reader: Reader::of_list(&self.bucket, selection), source })
     }
 
-    /// Returns the revisions that the bucket has of a key, oldest first.
+    /// Returns the stored revisions of a key, oldest first.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -318,8 +327,9 @@ impl KeyValue {
         Ok(entries)
     }
 
-    /// Follows the keys that match a filter. The watch survives restarts of the home and of the client's broker, and
-    /// repeats no revision. It misses only those that the bucket has deleted before the watch has read them.
+    /// Watches the keys that match a filter. The watch survives restarts of the store and of the client's broker, and
+    /// never returns a revision twice. It misses a revision only if the bucket deletes that revision before the watch
+    /// reads it.
     ///
     /// # Errors
     /// As [`Self::keys`].
@@ -388,10 +398,11 @@ impl KeyValue {
 }
 
 impl Watch {
-    /// Waits for the next event, as long as an outage lasts. No revision is lost if the future is dropped.
+    /// Waits for the next event, however long an outage lasts. No revision is lost if the future is dropped.
     ///
     /// # Errors
-    /// [`BucketError::NoBucket`] and [`BucketError::Replaced`] if the bucket has gone, a refusal, or a closed client.
+    /// [`BucketError::NoBucket`] or [`BucketError::Replaced`] if the bucket no longer exists. The call also fails after
+    /// a refusal, or if the client is closed.
     pub async fn next(&mut self) -> Result<Watched, BucketError> {
         Ok(match self.reader.step().await? {
             Step::Message(message) => Watched::Entry(Entry::new(message, &self.prefix)),
@@ -401,7 +412,7 @@ impl Watch {
         })
     }
 
-    /// Ends the watch. One that is only dropped counts as a consumer of the tenant for half a minute longer.
+    /// Closes the watch. A watch that is dropped instead counts as one of the tenant's consumers for another 30 s.
     pub async fn close(mut self) {
         self.reader.close().await;
     }

@@ -22,9 +22,11 @@ const LOOK: Duration = Duration::from_millis(50);
 impl Streams {
     /// Creates a bucket that mirrors the bucket `origin`, such as `config@home`. Changes nothing if it exists with these settings.
     ///
-    /// The origin need not exist or be in reach. If it answers, its history and its time to live are the defaults of the mirror.
-    /// Otherwise the mirror gets the longest history and no time to live, so that only the origin's deletions remove anything, and the
-    /// result has [`BucketInfo::lacks_origin_settings`]. The call waits up to 2 s for the contents.
+    /// The origin need not exist or be reachable. If the origin responds, its history and its time to live become the
+    /// mirror's defaults. Otherwise the mirror gets the longest history and no time to live, so that only deletions at
+    /// the origin remove anything. The result then has [`BucketInfo::lacks_origin_settings`] set.
+    ///
+    /// The call waits up to 2 s for the contents to be replicated.
     ///
     /// # Errors
     /// As [`Self::create_bucket`].

@@ -3,7 +3,8 @@
 use super::reader::Reader;
 use super::{BucketError, Change, Entry, ObjectInfo};
 
-/// Keys or names of objects, in the order of their last change. One that changes during the list can come again.
+/// Lists keys or object names, in the order of their last change. An entry that changes during the listing can appear
+/// again.
 #[derive(Debug)]
 pub struct Names {
     pub(super) reader: Reader,

@@ -36,8 +36,10 @@ use crate::streams::Streams;
 /// Maximum number of links that a get follows. Clients refuse to link to a link, but a target can become one.
 const OBJECT_LINKS_MAX: usize = 8;
 
-/// An open bucket of objects; see [`crate::Streams::object_store`]. A mirror answers reads itself, and sends changes to its origin.
-/// While it is known to lack contents, lists and reads that find nothing fail with [`BucketError::Incomplete`].
+/// An open bucket of objects; see [`crate::Streams::object_store`].
+///
+/// A mirror serves reads locally, and sends changes to its origin. While a mirror is known to be incomplete, lists fail
+/// with [`BucketError::Incomplete`], and so do reads that find nothing.
 ///
 /// ```no_run
 /// # async fn example(streams: glocal_client::Streams) -> Result<(), Box<dyn std::error::Error>> {
@@ -64,7 +66,8 @@ impl ObjectStore {
         Self { bucket }
     }
 
-    /// Opens the bucket that takes the changes: the origin of a mirror, or else this one. Its reads are never behind.
+    /// Opens the bucket that accepts changes. For a mirror, that bucket is the origin, and otherwise it is this bucket.
+    /// Reads from the returned bucket are never stale.
     ///
     /// # Errors
     /// As [`crate::KeyValue::origin`].
@@ -78,7 +81,7 @@ impl ObjectStore {
         self.bucket.title()
     }
 
-    /// Returns access to the store that has this bucket.
+    /// Returns a handle for the store that holds this bucket.
     #[must_use]
     pub const fn streams(&self) -> &Streams {
         &self.bucket.streams
@@ -92,10 +95,10 @@ impl ObjectStore {
         self.bucket.info().await
     }
 
-    /// Stores all bytes of a reader as an object, which replaces an earlier one of its name.
+    /// Stores all bytes of a reader as an object. Replaces an earlier object with the same name.
     ///
     /// # Errors
-    /// [`BucketError::Read`], and those of [`Upload`].
+    /// [`BucketError::Read`], or an error of [`Upload`].
     pub async fn put(&self, meta: ObjectMeta, mut contents: impl AsyncRead + Unpin) -> Result<ObjectInfo, BucketError> {
         let mut upload = self.origin().await?.upload(meta)?;
         let mut buffer = vec![0; OBJECT_CHUNK_BYTES];
@@ -113,8 +116,8 @@ impl ObjectStore {
         Err(error)
     }
 
-    /// Begins an object whose bytes the caller writes in parts. In a mirror, it waits a minute for an origin that is out of
-    /// reach; [`Self::origin`] finds that out at once.
+    /// Starts an upload, to which the caller writes the object's bytes in parts. On a mirror, the upload waits a minute
+    /// for an unreachable origin. [`Self::origin`] detects an unreachable origin at once.
     ///
     /// # Errors
     /// [`BucketError::Invalid`] for an empty or overlong name.
@@ -150,10 +153,10 @@ impl ObjectStore {
         Err(broken(format!("leads in a circle, or through more than {OBJECT_LINKS_MAX} links")))
     }
 
-    /// Returns the description of an object or a link.
+    /// Returns the metadata of an object or a link.
     ///
     /// # Errors
-    /// [`BucketError::NoObject`], or [`BucketError::Damaged`] for a malformed description.
+    /// [`BucketError::NoObject`], or [`BucketError::Damaged`] for malformed metadata.
     pub async fn info(&self, name: &str) -> Result<ObjectInfo, BucketError> {
         let read = || async {
             let Some(message) = self.description(name).await? else { return Ok(None) };
@@ -162,7 +165,7 @@ impl ObjectStore {
         self.bucket.find(read).await?.ok_or_else(|| BucketError::NoObject(name.to_owned()))
     }
 
-    /// Returns all objects and links, sorted by name. Logs a warning for each malformed description.
+    /// Returns all objects and links, sorted by name. Logs a warning for each entry with malformed metadata.
     ///
     /// # Errors
     /// The error of a request.
@@ -174,7 +177,7 @@ impl ObjectStore {
         Ok(objects)
     }
 
-    /// Works as [`Self::list`], and also returns the error of each description that it leaves out.
+    /// Works as [`Self::list`], and also returns an error for each entry that the list omits.
     ///
     /// # Errors
     /// As [`Self::list`].
@@ -196,18 +199,18 @@ impl ObjectStore {
         Names { reader: self.description_reader(), source: NameSource::Objects { bucket: self.bucket.name.clone() } }
     }
 
-    /// Deletes an object, or a link without its target. This also works in a full bucket.
+    /// Deletes an object or a link. Deleting a link leaves its target. Deletion also works in a full bucket.
     ///
     /// # Errors
-    /// [`BucketError::NoObject`], or [`BucketError::Changed`] if another client was faster.
+    /// [`BucketError::NoObject`], or [`BucketError::Changed`] if another client has changed the object meanwhile.
     pub async fn delete(&self, name: &str) -> Result<(), BucketError> {
         self.delete_if(name, |_| true).await
     }
 
-    /// Deletes an object if `holds` accepts its description, which is `None` if it is malformed.
+    /// Deletes an object if `holds` returns true for its metadata. `holds` receives `None` for malformed metadata.
     ///
     /// # Errors
-    /// [`BucketError::Unexpected`], and those of [`Self::delete`].
+    /// [`BucketError::Unexpected`], or an error of [`Self::delete`].
     pub async fn delete_if(
         &self,
         name: &str,
@@ -247,11 +250,12 @@ impl ObjectStore {
         Ok(())
     }
 
-    /// Deletes the chunks that belong to no object, as a killed put leaves them. Chunks stay if their put has stored
-    /// one within `idle`. Returns the number of deleted chunks.
+    /// Deletes orphaned chunks, such as those that a killed upload leaves behind. Keeps the chunks of any upload that
+    /// has stored a chunk within `idle`. Returns the number of deleted chunks.
     ///
     /// # Errors
-    /// [`BucketError::Damaged`] if a description is malformed, because its chunks are unknown. Nothing is deleted then.
+    /// [`BucketError::Damaged`] if an object's metadata is malformed, because its chunks are then unknown. In that
+    /// case, nothing is deleted.
     pub async fn prune(&self, idle: Duration) -> Result<u64, BucketError> {
         let store = self.origin().await?;
         // A put that ends between both lists is in the second one, so its chunks stay.
@@ -269,10 +273,11 @@ impl ObjectStore {
         Ok(deleted)
     }
 
-    /// Removes the markers of deleted objects that are at least `older_than` old. Returns their number.
+    /// Removes the delete markers of objects. Only markers that are at least `older_than` old are removed. Returns the
+    /// number of removed markers.
     ///
     /// # Errors
-    /// The error of a request. The markers before it are removed.
+    /// The error of a failed request. The markers that were processed before the failure are removed.
     pub async fn compact(&self, older_than: Duration) -> Result<u64, BucketError> {
         let is_marker = |message: &StoredMessage| matches!(ObjectInfo::read(&self.bucket.name, message), Ok(None));
         let store = self.origin().await?;

@@ -30,7 +30,7 @@ const PULL_DURATION: Duration = Duration::from_secs(20);
 /// Least size of the first pull: 1 MiB of an object.
 const FIRST_BATCH_MIN: usize = 8;
 
-/// Start of a watch.
+/// Position at which a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchFrom {
     /// The latest revision of each key.

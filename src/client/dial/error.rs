@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use super::Proxy;
 
-/// Reason why there is no connection. Each text is complete, with the cause and the next step.
+/// Reason why a connection could not be opened. Each error message includes the cause and the next step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialError {
-    /// The host has no address.
+    /// The host name cannot be resolved.
     #[error("cannot resolve the host {host}: {cause}")]
     Resolve {
         /// Name of the host.
@@ -20,18 +20,18 @@ pub enum DialError {
     /// The host or a router has refused the connection.
     #[error(transparent)]
     Unreachable(io::Error),
-    /// Nothing has answered in time.
+    /// The connection attempt timed out without any response.
     #[error("timed out: a firewall blocks TCP port {port}, or the host is down")]
     Blocked {
         /// The dialled port.
         port: u16,
     },
-    /// There is no connection to the proxy itself.
+    /// The proxy itself is unreachable.
     #[error("the proxy {proxy} is out of reach: {cause}")]
     ProxyUnreachable {
         /// URL of the proxy.
         proxy: String,
-        /// Obstacle on the way to it.
+        /// Error of dialling the proxy.
         cause: Box<DialError>,
     },
     /// The file with the proxy's password cannot be used.
@@ -42,14 +42,14 @@ pub enum DialError {
         /// Reason.
         cause: io::Error,
     },
-    /// The proxy wants a password, and none was sent.
+    /// The proxy requires a password, and none was sent.
     #[error(
         "the proxy {proxy} wants a password (status {status}); put the user into its URL, and give a password file"
     )]
     PasswordRequired {
         /// URL of the proxy.
         proxy: String,
-        /// 407, or 401 as from tinyproxy.
+        /// HTTP status: 407, or 401 from proxies such as tinyproxy.
         status: u16,
     },
     /// The proxy has refused the user or the password.
@@ -59,20 +59,20 @@ pub enum DialError {
     PasswordRefused {
         /// URL of the proxy.
         proxy: String,
-        /// 407, or 401 as from tinyproxy.
+        /// HTTP status: 407, or 401 from proxies such as tinyproxy.
         status: u16,
     },
-    /// Status 407, and the proxy does not offer Basic authentication.
+    /// The proxy requires authentication (status 407), but does not offer the Basic scheme.
     #[error(
         "the proxy {proxy} wants authentication by {offered} (status 407), but only Basic is supported; ask for an exemption"
     )]
     Authentication {
         /// URL of the proxy.
         proxy: String,
-        /// Its schemes, with commas.
+        /// Authentication schemes that the proxy offers, separated by commas.
         offered: String,
     },
-    /// Status 403.
+    /// The proxy forbids the target (status 403).
     #[error(
         "the proxy {proxy} forbids {target} (status 403); ask its operator to allow CONNECT to this host and port, or add a host \
          inside your network to no_proxy"
@@ -83,17 +83,17 @@ pub enum DialError {
         /// Requested host and port.
         target: String,
     },
-    /// Any other status. Proxies use those from 500 on if they cannot reach the server.
+    /// The proxy responded with any other status. Proxies use 500 and above if they cannot reach the server.
     #[error("the proxy {proxy} does not connect to {target} (status {status}); {}", meaning(*status))]
     ProxyStatus {
         /// URL of the proxy.
         proxy: String,
         /// Requested host and port.
         target: String,
-        /// Status of the answer.
+        /// HTTP status of the response.
         status: u16,
     },
-    /// The proxy has not answered the request in time.
+    /// The proxy did not respond to the request in time.
     #[error("the proxy {proxy} has not connected to {target} in time; a firewall behind it may block this port")]
     ProxySilent {
         /// URL of the proxy.
@@ -101,12 +101,12 @@ pub enum DialError {
         /// Requested host and port.
         target: String,
     },
-    /// The answer is missing, too long, or not HTTP.
+    /// The response is missing, too long, or not HTTP.
     #[error("{proxy} does not answer as an HTTP proxy: {reason}")]
     NotAProxy {
         /// URL of the proxy.
         proxy: String,
-        /// Description of the answer.
+        /// Description of the response.
         reason: String,
     },
 }
@@ -119,14 +119,14 @@ const fn meaning(status: u16) -> &'static str {
 }
 
 impl DialError {
-    /// Returns true if the obstacle is the proxy, or lies behind it.
+    /// Returns true if the failure occurred at the proxy, or between the proxy and the server.
     #[must_use]
     pub const fn is_of_proxy(&self) -> bool {
         !matches!(self, Self::Resolve { .. } | Self::Unreachable(_) | Self::Blocked { .. })
     }
 
-    /// Returns true if only a change of settings, here or at the proxy, removes the obstacle. Many attempts with a wrong password
-    /// can lock its account.
+    /// Returns true if the failure persists until the settings of the client or of the proxy change. Many retries with
+    /// a wrong password can lock the account at the proxy.
     #[must_use]
     pub const fn is_lasting(&self) -> bool {
         match self {
@@ -140,7 +140,7 @@ impl DialError {
         }
     }
 
-    /// Returns the obstacle in an error that was made from one.
+    /// Returns the `DialError` that an I/O error wraps, if there is one.
     #[must_use]
     pub fn within(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()

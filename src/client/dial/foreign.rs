@@ -18,7 +18,8 @@ pub struct Foreign {
 }
 
 impl Foreign {
-    /// Describes a leaf in DER that was not trusted. Returns `None` if it is malformed, or looks like one of some fabric.
+    /// Describes an untrusted leaf certificate in DER. Returns `None` if the certificate is malformed, or looks as if a
+    /// fabric had issued it.
     #[must_use]
     pub fn of(leaf: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(leaf).ok()?;
@@ -40,7 +41,7 @@ impl Foreign {
         &self.issuer
     }
 
-    /// Returns the description in the error of a handshake.
+    /// Returns the description that a handshake error contains, if there is one.
     #[doc(hidden)]
     #[must_use]
     pub fn within(error: &rustls::Error) -> Option<&Self> {

@@ -22,7 +22,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 const OTHER_SCHEMES: [&str; 10] =
     ["https", "socks", "socks4", "socks4a", "socks5", "socks5h", "ftp", "tcp", "tls", "quic"];
 
-/// An HTTP proxy. `Display` gives its URL, and neither that nor `Debug` shows the password.
+/// An HTTP proxy. `Display` prints its URL. Neither `Display` nor `Debug` shows the password.
 ///
 /// ```
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,7 +48,7 @@ enum Password {
     File(PathBuf),
 }
 
-/// Reason why a text is no proxy. It never quotes a URL, which may contain a password.
+/// Error in the settings of a proxy. The error never quotes the URL, which may contain a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProxyError {
@@ -58,7 +58,7 @@ pub enum ProxyError {
     /// The host or the port is missing or malformed.
     #[error("the proxy's host or port is malformed; write http://HOST:PORT, with an IPv6 address in brackets")]
     Address,
-    /// The URL has a path, as that of a script for browsers has.
+    /// The URL has a path, as the URL of a browser's proxy auto-configuration script does.
     #[error("a proxy's URL has no path; for a PAC file, take HOST:PORT from its line with PROXY")]
     Path,
     /// The user or the password cannot be sent.
@@ -67,7 +67,7 @@ pub enum ProxyError {
     /// There is a password, but no user.
     #[error("the proxy has a password, but no user; write http://USER@HOST:PORT")]
     NoUser,
-    /// An entry of the exceptions can cover no host. Contains the entry, without a user and a password.
+    /// An entry in the list of exceptions cannot match any host. Contains the entry, without any user or password.
     #[error("the entry {0:?} covers no host; write entries such as hq.example, .example, 10.0.0.0/8, b1:443 or *")]
     Exception(String),
 }
@@ -120,7 +120,7 @@ impl Proxy {
         Ok(Self { password: Some(Password::File(path.into())), ..self })
     }
 
-    /// Reads the password's file once, and keeps the password. The file may then be a pipe.
+    /// Reads the password file once, and keeps the password in memory. The file can therefore be a pipe.
     ///
     /// # Errors
     /// [`DialError::PasswordFile`].
@@ -128,7 +128,8 @@ impl Proxy {
         Ok(Self { password: self.reveal_password()?.map(Password::Text), ..self })
     }
 
-    /// Adds hosts that are dialled directly, as in `NO_PROXY`: names, domains, addresses and networks, with commas.
+    /// Adds *exceptions*: hosts that are dialled without the proxy. As in `NO_PROXY`, `hosts` is a comma-separated list
+    /// of names, domains, addresses and networks.
     #[must_use]
     pub fn except(mut self, hosts: &str) -> Self {
         let hosts = hosts.trim();
@@ -145,13 +146,14 @@ impl Proxy {
         !exceptions::cover(&self.exceptions, host, port)
     }
 
-    /// Returns true if a list in the form of `NO_PROXY` has this host.
+    /// Returns true if this host matches `hosts`, a list in the format of `NO_PROXY`.
     #[must_use]
     pub fn is_exception(hosts: &str, host: &str, port: u16) -> bool {
         exceptions::cover(hosts, host, port)
     }
 
-    /// Checks a list that was written for Glocal. [`Self::except`] ignores such mistakes, because other programs share `NO_PROXY`.
+    /// Validates a list of exceptions that was written for Glocal. [`Self::except`] ignores invalid entries, because
+    /// other programs also use `NO_PROXY`.
     ///
     /// # Errors
     /// [`ProxyError::Exception`].
@@ -187,7 +189,7 @@ impl Proxy {
         }
     }
 
-    /// Reads the password's file, without connecting.
+    /// Checks that the password file can be read, without connecting.
     ///
     /// # Errors
     /// [`DialError::PasswordFile`].

@@ -15,7 +15,8 @@ use super::error::{OpenError, SealError};
 use crate::options::PemSource;
 use crate::tls;
 
-/// The owner of a key. It is shown as `<tenant>/<region>/<agent>`, or as its tenant if it has no name.
+/// Identity of the client that owns a key. It is displayed as `<tenant>/<region>/<agent>`, or as only the tenant if the
+/// client has no name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agent {
     pub(super) tenant: TenantId,
@@ -57,7 +58,7 @@ impl fmt::Display for Agent {
     }
 }
 
-/// An agent for whose key messages can be sealed. `glocal_enroll::AddressBook` finds it by its name.
+/// A client for whose key messages can be sealed. `glocal_enroll::AddressBook` looks up recipients by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recipient {
     agent: Agent,
@@ -65,7 +66,8 @@ pub struct Recipient {
 }
 
 impl Recipient {
-    /// Returns a recipient for each leaf in a file. The file itself is trusted, so issuers and dates do not matter.
+    /// Returns a recipient for each leaf certificate in a file. The file itself is trusted, so issuers and validity
+    /// dates are not checked.
     ///
     /// # Errors
     /// [`SealError`] with the file's name.
@@ -78,10 +80,10 @@ impl Recipient {
         certificates.iter().map(|leaf| Self::of(leaf, file)).collect()
     }
 
-    /// Returns the owner of a leaf in DER form, which the caller trusts.
+    /// Returns the recipient for a leaf certificate in DER. The caller must trust the certificate.
     ///
     /// # Errors
-    /// [`SealError`] if it is not an agent's, or its key is not of P-256.
+    /// [`SealError`] if the certificate is not a client certificate, or if its key is not a P-256 key.
     pub fn from_der(leaf: &[u8]) -> Result<Self, SealError> {
         Self::of(&leaf.into(), &"of a recipient")
     }
@@ -92,7 +94,7 @@ impl Recipient {
         Ok(Self { agent, key })
     }
 
-    /// Returns the agent.
+    /// Returns the recipient's identity.
     #[must_use]
     pub const fn agent(&self) -> &Agent {
         &self.agent

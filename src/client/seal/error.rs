@@ -18,7 +18,7 @@ pub enum SealError {
     /// A file cannot be read.
     #[error(transparent)]
     File(Box<ConnectError>),
-    /// A certificate is not that of an agent.
+    /// A certificate is not a client certificate.
     #[error("the certificate {file} cannot be used for sealed messages: {reason}")]
     Certificate {
         /// Name of the file.
@@ -26,16 +26,16 @@ pub enum SealError {
         /// Description of the problem.
         reason: String,
     },
-    /// Nothing can be encrypted for the key of this agent.
+    /// Messages cannot be encrypted for this client's type of key.
     #[error("nothing can be sealed for {0}: its key is not of P-256")]
     KeyKind(String),
-    /// The number of different keys is out of range.
+    /// The number of distinct recipient keys is out of range.
     #[error("a sealed message has from 1 to {SEALED_RECIPIENTS_MAX} recipients, not {0}")]
     Recipients(usize),
-    /// The subject is not a name.
+    /// The subject is not valid.
     #[error("'{}' is not a valid subject", Escaped(.0.as_bytes()))]
     Subject(String),
-    /// Recipients would refuse the own certificate.
+    /// The sealer's certificate is not valid now, so recipients would refuse it.
     #[error("the own certificate is valid only from {from} to {to}; renew it, or correct the clock")]
     NotValid {
         /// Start of validity.
@@ -43,10 +43,10 @@ pub enum SealError {
         /// End of validity.
         to: String,
     },
-    /// The own certificate has ended, and its file has another key or name.
+    /// The sealer's certificate has expired, and its file now holds a certificate with another key or name.
     #[error("the own certificate was replaced by one with another key or name; start again with the new files")]
     Replaced,
-    /// The system has no random numbers.
+    /// The system cannot provide random numbers.
     #[error("the cryptographic library has failed")]
     Cryptography,
 }
@@ -70,13 +70,13 @@ pub enum OpenError {
     /// The payload is in clear text.
     #[error("it is not sealed")]
     NotSealed,
-    /// The envelope has a later format.
+    /// The envelope has a newer format version.
     #[error("its envelope has format version {0}; {UPGRADE_HINT}")]
     Version(u64),
-    /// The own key can only sign.
+    /// The sealer's key can only sign.
     #[error("the own key is not of P-256, so nothing can be sealed for it")]
     KeyKind,
-    /// The own key is not among the recipients.
+    /// The sealer's key is not among the recipients.
     #[error("it is sealed for other recipients")]
     NotARecipient,
     /// The envelope cannot be decrypted or parsed.
@@ -99,19 +99,19 @@ pub enum OpenError {
         /// Time of this machine.
         now: String,
     },
-    /// The message was opened before.
+    /// The message is a replay: it was opened before.
     #[error("it was already opened")]
     Repeated,
-    /// There is no room for another id of this sender or its tenant.
+    /// The replay cache has no capacity for another id of this sender or its tenant.
     #[error("its sender or tenant has sent too many messages within minutes, so a repeat could not be recognised")]
     TooMany,
-    /// A reply came as a message.
+    /// The envelope is a reply, but was opened as an ordinary message.
     #[error("it is a reply to a request")]
     Reply,
     /// A reply names another request, or none.
     #[error("it is not the reply to this request")]
     NotTheReply,
-    /// A reply comes from somebody else than a recipient of the request.
+    /// The sender of a reply is not a recipient of the request.
     #[error("its sender is no recipient of the request")]
     OtherResponder,
 }

@@ -9,10 +9,10 @@ use crate::error::StreamError;
 use crate::{Publish, establish};
 
 impl Streams {
-    /// Stores up to 1,000 messages in one stream, whole or not at all. The stream needs the setting `allow_atomic`. Returns the
-    /// confirmation of the last message; the others have the sequences before it.
+    /// Stores up to 1,000 messages atomically in one stream. The stream needs the setting `allow_atomic`. Returns the
+    /// confirmation of the last message. The other messages have the preceding sequences.
     ///
-    /// The jobs in the header `Glocal-Acks` of each message are acknowledged in the same step.
+    /// The same atomic step acknowledges the jobs that each message lists in its header `Glocal-Acks`.
     ///
     /// # Errors
     /// After [`StreamError::Refused`], nothing is stored. After a timeout or a lost connection, the outcome is unknown: send

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Size of the next batch. It starts small, because a request cannot be taken back.
+/// Size of the next batch. The size starts small, because a request cannot be cancelled.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchSize {
     messages: usize,

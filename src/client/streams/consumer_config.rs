@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::json::{duration, durations, is_default, is_unset, positive, timestamp};
 
-/// First message of a new consumer.
+/// Position at which a new consumer starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -27,7 +27,7 @@ pub enum DeliverPolicy {
     ByStartTime,
     /// The last message of each subject. The consumer needs a filter.
     LastPerSubject,
-    /// A policy of a later release.
+    /// A policy from a later release, which this library does not know.
     #[serde(untagged)]
     Other(String),
 }
@@ -42,17 +42,17 @@ pub enum AckPolicy {
     Explicit,
     /// An acknowledgement is valid for all lower sequences, too.
     All,
-    /// A message is done when it is sent.
+    /// A message counts as acknowledged once it is sent.
     None,
-    /// A policy of a later release.
+    /// A policy from a later release, which this library does not know.
     #[serde(untagged)]
     Other(String),
 }
 
 /// Settings of a consumer, with the names of the JetStream API. `None` and zero mean the default.
 ///
-/// Each field has a method that sets it. Settings without a field are kept, so an update with the settings from a
-/// [`crate::ConsumerInfo`] changes only what the caller has changed.
+/// Each field has a setter method. The value also preserves settings that have no field. An update that starts from a
+/// [`crate::ConsumerInfo`] therefore changes only the settings that the caller has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -60,13 +60,13 @@ pub struct ConsumerConfig {
     /// Name, unique in the stream.
     #[serde(skip_serializing_if = "is_default")]
     pub name: String,
-    /// The same name for a durable consumer, and empty for an ephemeral one.
+    /// Equal to `name` for a durable consumer, and empty for an ephemeral consumer.
     #[serde(skip_serializing_if = "is_default")]
     pub durable_name: String,
-    /// Text for people.
+    /// Human-readable description.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
-    /// First message.
+    /// Position at which the consumer starts.
     pub deliver_policy: DeliverPolicy,
     /// First sequence, for [`DeliverPolicy::ByStartSequence`].
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
@@ -74,7 +74,7 @@ pub struct ConsumerConfig {
     /// First time, for [`DeliverPolicy::ByStartTime`].
     #[serde(with = "timestamp", skip_serializing_if = "is_default")]
     pub opt_start_time: Option<SystemTime>,
-    /// The only filter, or empty. [`Self::filters`] reads both forms.
+    /// The consumer's single filter, or empty. [`Self::filters`] reads both this field and `filter_subjects`.
     #[serde(skip_serializing_if = "is_default")]
     pub filter_subject: String,
     /// Filters, instead of `filter_subject`. Without any filter, the consumer reads the whole stream.
@@ -82,10 +82,11 @@ pub struct ConsumerConfig {
     pub filter_subjects: Vec<String>,
     /// Acknowledgements that the consumer expects.
     pub ack_policy: AckPolicy,
-    /// Length of a lease. The default is 30 s.
+    /// Time that a worker has to acknowledge a delivery before the message is redelivered. The default is 30 s.
     #[serde(with = "duration", skip_serializing_if = "is_unset")]
     pub ack_wait: Option<Duration>,
-    /// Lengths of the leases of the first deliveries, instead of `ack_wait`. The last one holds for all later ones.
+    /// Acknowledgement timeouts for the first deliveries of a message, instead of `ack_wait`. The last entry also
+    /// applies to all later deliveries.
     #[serde(with = "durations", skip_serializing_if = "is_default")]
     pub backoff: Vec<Duration>,
     /// Number of deliveries after which a message is a dead letter. The default is no limit.
@@ -94,8 +95,8 @@ pub struct ConsumerConfig {
     /// Maximum number of messages that are delivered and not acknowledged. The default is 1000.
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
     pub max_ack_pending: Option<u64>,
-    /// Maximum number of such messages of one subject. With 1, each subject is processed in order. In an update, `Some(0)`
-    /// also ends an order that `metadata` has, such as that of `glocal stream create --ordered`.
+    /// Maximum number of unacknowledged messages for each subject. With 1, each subject is processed in order. In an
+    /// update, `Some(0)` also removes an ordering that is set in `metadata`, as by `glocal stream create --ordered`.
     #[serde(deserialize_with = "positive", skip_serializing_if = "Option::is_none")]
     pub max_ack_pending_per_subject: Option<u64>,
     /// Maximum number of waiting pulls.
@@ -108,7 +109,8 @@ pub struct ConsumerConfig {
     /// for a durable one.
     #[serde(with = "duration", skip_serializing_if = "is_unset")]
     pub inactive_threshold: Option<Duration>,
-    /// Keys with texts. In an answer, `glocal.ignored` names the settings that do not apply as given.
+    /// Application-defined key-value pairs. In a response, `glocal.ignored` lists the settings that do not apply as
+    /// given.
     #[serde(skip_serializing_if = "is_default")]
     pub metadata: BTreeMap<String, String>,
     #[serde(flatten)]
@@ -127,13 +129,13 @@ impl ConsumerConfig {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// Lets the consumer begin at a sequence.
+    /// Makes the consumer start at a sequence.
     #[must_use]
     pub fn start_at_sequence(self, seq: u64) -> Self {
         Self { deliver_policy: DeliverPolicy::ByStartSequence, opt_start_seq: Some(seq), opt_start_time: None, ..self }
     }
 
-    /// Lets the consumer begin with the first message from a time on.
+    /// Makes the consumer start with the first message at or after a time.
     #[must_use]
     pub fn start_at_time(self, time: SystemTime) -> Self {
         Self { deliver_policy: DeliverPolicy::ByStartTime, opt_start_seq: None, opt_start_time: Some(time), ..self }

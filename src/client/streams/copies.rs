@@ -1,5 +1,5 @@
-//! Settings and state of replicated streams. A *source* collects the messages of another stream, and a *mirror* repeats a whole stream with
-//! its sequences.
+//! Settings and state of replicated streams. A *source* collects the messages of another stream. A *mirror* replicates
+//! a whole stream, and keeps its sequences.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,9 @@ use serde_json::{Map, Value};
 use super::json::{is_default, is_unset, positive, timestamp};
 use super::site;
 
-/// Origin of a source or a mirror. Its text is `NAME` in the same store, `NAME@SITE`, `NAME@home`, or `NAME@*` for all sites.
+/// The *origin* of a source or a mirror: the stream from which it replicates.
+///
+/// As a string, an origin is `NAME` for the same store, `NAME@SITE`, `NAME@home`, or `NAME@*` for all sites.
 ///
 /// ```
 /// use glocal_client::{Source, StreamConfig};
@@ -27,13 +29,13 @@ use super::site;
 pub struct Source {
     /// Name of the stream, or of the bucket for [`crate::Streams::create_bucket_mirror`].
     pub name: String,
-    /// Filter of the subjects to copy. Without one, these are all.
+    /// Filter for the subjects to replicate. If it is empty, all subjects are replicated.
     #[serde(skip_serializing_if = "is_default")]
     pub filter_subject: String,
-    /// First sequence to copy.
+    /// First sequence to replicate.
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
     pub opt_start_seq: Option<u64>,
-    /// Time of the first message to copy.
+    /// Time of the first message to replicate.
     #[serde(with = "timestamp", skip_serializing_if = "Option::is_none")]
     pub opt_start_time: Option<SystemTime>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,41 +51,43 @@ struct External {
     api: String,
 }
 
-/// Error for a text that names no [`Source`].
+/// Error of parsing a [`Source`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SourceError(String);
 
-/// State of a source or a mirror. A source of all sites has one for each site.
+/// Replication state of a source or a mirror. A source that collects from all sites has one state for each site.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "Reported")]
 #[non_exhaustive]
 pub struct CopyInfo {
     /// Name of the origin's stream.
     pub name: String,
-    /// Site of the origin, or `home`. `None` if the answer names none, as for an origin in the same store.
+    /// Site of the origin, or `home`. It is `None` if the response names no site, as for an origin in the same store.
     pub site: Option<String>,
-    /// Word for the state, such as `current`, `copying` or `unreachable`. Later releases may add words.
+    /// Name of the state, such as `current`, `copying` or `unreachable`. Later releases may add states.
     pub state: String,
-    /// Reason why nothing is copied.
+    /// Reason why no messages are being replicated.
     pub cause: Option<String>,
-    /// Kind of this reason.
+    /// Error kind of `cause`.
     pub cause_kind: Option<ErrorKind>,
-    /// False before the first contact, and while the copy is known to lack messages. In a cut, the origin may have newer ones.
+    /// False before the first contact with the origin, and while the replica is known to lack messages. During an
+    /// outage, the origin may have newer messages even if this field is true.
     pub is_complete: bool,
-    /// Name of the copy's consumer at the origin.
+    /// Name of the consumer that the replication uses at the origin.
     pub consumer: Option<String>,
-    /// Number of messages that waited at the origin at the last contact.
+    /// Number of messages that were waiting at the origin at the last contact.
     pub lag: u64,
-    /// Time since the last answer of the origin; `None` if there was none since the store has opened.
+    /// Time since the origin's last response. It is `None` if the origin has not responded since the store was opened.
     pub last_contact: Option<Duration>,
-    /// Time since the store has opened, if the last contact was before that.
+    /// Time since the store was opened, if the last contact was before the opening.
     pub last_contact_before: Option<Duration>,
-    /// Number of messages that the origin deleted before they were copied.
+    /// Number of messages that the origin deleted before they were replicated.
     pub missed: u64,
-    /// Number of further deleted messages of which the origin could not tell if they have matched the filters.
+    /// Number of further deleted messages that may have been missed. The origin could not tell whether they matched the
+    /// filters.
     pub maybe_missed: u64,
-    /// Number of times that the copy has begun again, because its origin was restored or replaced.
+    /// Number of times that replication has started over, because the origin was restored or replaced.
     pub restarts: u64,
 }
 
@@ -116,18 +120,19 @@ struct Cause {
 }
 
 impl Source {
-    /// Returns the origin with this name in the store of the copy itself.
+    /// Returns an origin with this name, in the same store as the replicating stream.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// Places the origin at a site, or at the `home`.
+    /// Sets the site of the origin. The name `home` selects the home.
     #[must_use]
     pub fn site(self, site: &str) -> Self {
         Self { external: Some(External { api: api_prefix(site) }), ..self }
     }
 
-    /// Collects the stream of this name from every site, also from those that are added later. A mirror cannot do that.
+    /// Collects the stream with this name from every site, including sites that are added later. Only a source can
+    /// collect from all sites, and a mirror cannot.
     #[must_use]
     pub fn all_sites(self) -> Self {
         self.site(ALL_SITES)
@@ -146,7 +151,8 @@ impl Source {
         self
     }
 
-    /// Returns the site of the origin, `home` or `*`. Returns `None` for the store of the copy itself.
+    /// Returns the site of the origin, `home` or `*`. Returns `None` if the origin is in the same store as the
+    /// replicating stream.
     #[must_use]
     pub fn site_name(&self) -> Option<&str> {
         let domain = || self.other.get("domain")?.as_str().filter(|domain| !domain.is_empty());

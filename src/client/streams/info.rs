@@ -19,7 +19,7 @@ pub struct StreamInfo {
     /// Contents.
     #[serde(default)]
     pub state: StreamState,
-    /// Time of the creation.
+    /// Creation time.
     #[serde(deserialize_with = "timestamp::required")]
     pub created: SystemTime,
     /// State of each source.
@@ -64,7 +64,7 @@ pub struct ConsumerInfo {
     pub name: String,
     /// Settings, with the defaults filled in.
     pub config: ConsumerConfig,
-    /// Time of the creation.
+    /// Creation time.
     #[serde(deserialize_with = "timestamp::required")]
     pub created: SystemTime,
     /// Latest delivery.
@@ -75,19 +75,19 @@ pub struct ConsumerInfo {
     pub num_pending: u64,
     /// Number of messages that are delivered and not acknowledged.
     pub num_ack_pending: u64,
-    /// Number of such messages that were delivered more than once.
+    /// Number of unacknowledged messages that were delivered more than once.
     pub num_redelivered: u64,
     /// Number of waiting pulls.
     pub num_waiting: u64,
     /// Number of dead letters that are still in the stream.
     #[serde(default)]
     pub num_dead: u64,
-    /// Rest of a pause; `None` if the consumer delivers.
+    /// Remaining time of a pause. It is `None` if the consumer is not paused.
     #[serde(default, with = "duration")]
     pub pause_remaining: Option<Duration>,
-    /// Sequence at which the consumer continues; only from [`crate::Streams::seek_consumer`].
+    /// Sequence at which the consumer continues. Only [`crate::Streams::seek_consumer`] sets this field.
     pub reset_seq: Option<u64>,
-    /// Time of this answer by the clock of the store.
+    /// Time of this response, by the store's clock.
     #[serde(default, with = "timestamp")]
     pub ts: Option<SystemTime>,
     #[serde(skip)]
@@ -98,7 +98,7 @@ pub struct ConsumerInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct SequencePair {
-    /// Number of the delivery. Repeated deliveries count, too.
+    /// Number of the delivery. Redeliveries count too.
     pub consumer_seq: u64,
     /// Sequence of the message in the stream.
     pub stream_seq: u64,
@@ -114,11 +114,11 @@ pub struct Purged {
     json: Value,
 }
 
-/// Result of a pause, or of its end.
+/// Result of pausing or resuming a consumer.
 #[derive(Clone, Debug, Deserialize)]
 #[non_exhaustive]
 pub struct Paused {
-    /// Rest of the pause; `None` if the consumer delivers.
+    /// Remaining time of the pause. It is `None` if the consumer is not paused.
     #[serde(default, with = "duration")]
     pub pause_remaining: Option<Duration>,
     #[serde(skip)]
@@ -141,7 +141,8 @@ macro_rules! answers {
                 Ok(answer)
             }
 
-            /// Returns the JSON as a method of [`crate::Streams`] has received it, also the keys without a field.
+            /// Returns the JSON response that a method of [`crate::Streams`] received, including the keys that have no
+            /// field.
             #[must_use]
             pub const fn json(&self) -> &Value {
                 &self.json

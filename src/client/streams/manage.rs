@@ -32,7 +32,7 @@ impl Purge {
         Self { filter: Some(filter.into()), ..self }
     }
 
-    /// Selects only the messages before a sequence. The home refuses it together with [`Self::keep`].
+    /// Selects only the messages before a sequence. The store refuses a purge that also uses [`Self::keep`].
     #[must_use]
     pub fn before(self, seq: u64) -> Self {
         // The home takes 0 for no bound, and would delete everything.
@@ -56,11 +56,12 @@ impl Streams {
         StreamInfo::read(self.ask("STREAM.CREATE", &[&config.name], json!(config)).await?)
     }
 
-    /// Replaces all settings of a stream. A lower limit deletes messages at once. If several programs change one stream,
-    /// use [`Self::merge`].
+    /// Replaces all settings of a stream. Lowering a limit deletes the excess messages at once. If several applications
+    /// change the same stream, use [`Self::merge`].
     ///
     /// # Errors
-    /// [`ErrorKind::StreamNotFound`], or [`ErrorKind::InvalidStreamConfig`] also for a setting that cannot change.
+    /// [`ErrorKind::StreamNotFound`] or [`ErrorKind::InvalidStreamConfig`]. The latter also occurs if the update
+    /// changes an immutable setting.
     pub async fn update_stream(&self, config: &StreamConfig) -> Result<StreamInfo, StreamError> {
         StreamInfo::read(self.ask("STREAM.UPDATE", &[&config.name], json!(config)).await?)
     }
@@ -81,7 +82,8 @@ impl Streams {
         self.list("STREAM.LIST", "streams").await?.into_iter().map(StreamInfo::read).collect()
     }
 
-    /// Returns the names of up to 64 streams that a migration has begun and not opened. [`Self::list_streams`] leaves them out.
+    /// Returns the names of up to 64 *closed* streams. A migration has created these streams, but has not yet opened
+    /// them to clients. [`Self::list_streams`] omits them.
     ///
     /// # Errors
     /// [`StreamError`].
@@ -92,7 +94,8 @@ impl Streams {
         Ok(names.filter_map(Value::as_str).map(str::to_owned).collect())
     }
 
-    /// Returns the name of the stream that stores a subject. For a filter, it is the first stream that stores a part of it.
+    /// Returns the name of the stream that stores a subject. For a filter, returns the first stream that stores any
+    /// matching subject.
     ///
     /// # Errors
     /// [`StreamError`].
@@ -132,7 +135,7 @@ impl Streams {
     /// Moves the dead letters in this stream back to the streams that they came from. Returns their number.
     ///
     /// # Errors
-    /// [`ErrorKind::StreamNotFound`], or the refusal of a stream that takes the messages.
+    /// [`ErrorKind::StreamNotFound`], or the refusal of a stream to which the messages are moved.
     pub async fn redrive_stream(&self, stream: &str) -> Result<u64, StreamError> {
         redriven(&self.ask("STREAM.REDRIVE", &[stream], Value::Null).await?)
     }
@@ -143,16 +146,17 @@ impl Streams {
     /// Creates a consumer. Changes nothing if it exists with exactly these settings.
     ///
     /// # Errors
-    /// [`ErrorKind::StreamNotFound`], [`ErrorKind::ConsumerExists`] if it exists with other settings, or the kind of a
-    /// setting that cannot be used.
+    /// [`ErrorKind::StreamNotFound`], or [`ErrorKind::ConsumerExists`] if the consumer exists with other settings. An
+    /// invalid setting causes the error kind for that setting.
     pub async fn create_consumer(&self, stream: &str, config: &ConsumerConfig) -> Result<ConsumerInfo, StreamError> {
         self.put_consumer("create", stream, config).await
     }
 
-    /// Replaces all settings of a consumer. It keeps its position.
+    /// Replaces all settings of a consumer. The consumer keeps its position.
     ///
     /// # Errors
-    /// [`ErrorKind::ConsumerMissing`], or [`ErrorKind::InvalidConsumerConfig`] also for a setting that cannot change.
+    /// [`ErrorKind::ConsumerMissing`] or [`ErrorKind::InvalidConsumerConfig`]. The latter also occurs if the update
+    /// changes an immutable setting.
     pub async fn update_consumer(&self, stream: &str, config: &ConsumerConfig) -> Result<ConsumerInfo, StreamError> {
         self.put_consumer("update", stream, config).await
     }
@@ -174,7 +178,8 @@ impl Streams {
         self.list(&request, "consumers").await?.into_iter().map(ConsumerInfo::read).collect()
     }
 
-    /// Moves a consumer to a sequence, or with `None` to its first message that is not acknowledged. All its leases end.
+    /// Moves a consumer to a sequence, or with `None` to its first unacknowledged message. Cancels the leases of all
+    /// its outstanding deliveries.
     ///
     /// # Errors
     /// As [`Self::consumer_info`], or [`ErrorKind::BadReset`].
@@ -188,7 +193,7 @@ impl Streams {
         ConsumerInfo::read(self.ask("CONSUMER.RESET", &[stream, consumer], body).await?)
     }
 
-    /// Stops the deliveries of a consumer until a time. `None` ends a pause.
+    /// Pauses a consumer's deliveries until a time. `None` resumes the deliveries.
     ///
     /// # Errors
     /// As [`Self::consumer_info`].
@@ -202,7 +207,7 @@ impl Streams {
         Paused::read(self.ask("CONSUMER.PAUSE", &[stream, consumer], json!({ "pause_until": until })).await?)
     }
 
-    /// Delivers the dead letters again that a consumer has left in its stream. Returns their number.
+    /// Redelivers the dead letters that a consumer has left in its stream. Returns their number.
     ///
     /// # Errors
     /// As [`Self::consumer_info`].

@@ -9,7 +9,8 @@ use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use crate::error::StreamError;
 
 impl StreamError {
-    /// Returns the kind of the home's refusal. Returns `None` for other errors, and for a number of a later release.
+    /// Returns the kind of the store's refusal. Returns `None` for other errors, and for an error code from a later
+    /// release.
     ///
     /// ```no_run
     /// # use glocal_client::{ErrorKind, StreamError, Streams};
@@ -29,7 +30,7 @@ impl StreamError {
         }
     }
 
-    /// Returns the meaning of a [`Self::Status`], if it is a line that the protocol defines.
+    /// Returns the meaning of a [`Self::Status`], if the protocol defines its status line.
     #[must_use]
     pub fn status_line(&self) -> Option<StatusLine> {
         match self {
@@ -40,7 +41,8 @@ impl StreamError {
         }
     }
 
-    /// Returns true for the [`Self::Status`] of a request that nothing serves, such as a pull from a missing consumer.
+    /// Returns true for the [`Self::Status`] of a request that has no responder, such as a pull from a missing
+    /// consumer.
     #[must_use]
     pub const fn is_unserved(&self) -> bool {
         matches!(self, Self::Status { code, .. } if is_unserved(*code))

@@ -21,12 +21,12 @@ pub enum Retention {
     Interest,
     /// A message is deleted when it is acknowledged.
     WorkQueue,
-    /// A rule of a later release.
+    /// A rule from a later release, which this library does not know.
     #[serde(untagged)]
     Other(String),
 }
 
-/// Messages that a full stream gives up.
+/// Behaviour of a stream that has reached a limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -36,36 +36,37 @@ pub enum Discard {
     Old,
     /// New messages are refused.
     New,
-    /// A rule of a later release.
+    /// A rule from a later release, which this library does not know.
     #[serde(untagged)]
     Other(String),
 }
 
 /// Settings of a stream, with the names of the JetStream API. A limit of `None` or zero means no limit.
 ///
-/// Each field has a method of the same name that sets it. Settings without a field are kept, so an update with the
-/// settings from a [`crate::StreamInfo`] changes only what the caller has changed.
+/// Each field has a setter method with the same name. The value also preserves settings that have no field. An update
+/// that starts from a [`crate::StreamInfo`] therefore changes only the settings that the caller has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct StreamConfig {
     /// Name, unique in the tenant.
     pub name: String,
-    /// Text for people.
+    /// Human-readable description.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
-    /// Filters of the subjects to store. Without any, a stream that copies nothing stores the subject that is its name.
+    /// Filters for the subjects to store. If the list is empty and the stream has no source or mirror, the stream
+    /// stores the subject that equals its name.
     #[serde(deserialize_with = "list", skip_serializing_if = "is_default")]
     pub subjects: Vec<String>,
     /// Streams whose messages this one collects.
     #[serde(deserialize_with = "list", skip_serializing_if = "is_default")]
     pub sources: Vec<Source>,
-    /// Stream that this one repeats, with its sequences and times. A mirror has no subjects and no sources.
+    /// Stream that this stream mirrors, with the same sequences and times. A mirror has no subjects and no sources.
     #[serde(skip_serializing_if = "is_default")]
     pub mirror: Option<Source>,
     /// Rule for deleting messages.
     pub retention: Retention,
-    /// Messages that a full stream gives up.
+    /// Behaviour when the stream has reached a limit.
     pub discard: Discard,
     /// Maximum number of consumers.
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
@@ -85,7 +86,8 @@ pub struct StreamConfig {
     /// Maximum size of a message with its headers, in bytes.
     #[serde(deserialize_with = "positive", skip_serializing_if = "is_unset")]
     pub max_msg_size: Option<u64>,
-    /// Time in which a repeated `Nats-Msg-Id` is recognised; at most `max_age`. The default is two minutes.
+    /// Time window in which the stream detects a duplicate `Nats-Msg-Id`. The window is at most `max_age`, and is two
+    /// minutes by default.
     #[serde(with = "duration", skip_serializing_if = "is_unset")]
     pub duplicate_window: Option<Duration>,
     /// Lifetime of the marker that replaces the last message of a subject when it expires.
@@ -103,10 +105,11 @@ pub struct StreamConfig {
     /// True if messages may have the header `Nats-Schedule`.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_msg_schedules: bool,
-    /// True if the stream takes the batches of [`crate::Streams::publish_atomically`].
+    /// True if the stream accepts batches from [`crate::Streams::publish_atomically`].
     #[serde(skip_serializing_if = "is_default")]
     pub allow_atomic: bool,
-    /// True if each subject is a counter, and each message has the header `Nats-Incr`. No update changes it.
+    /// True if each subject is a counter, and each message has the header `Nats-Incr`. An update cannot change this
+    /// setting.
     #[serde(skip_serializing_if = "is_default")]
     pub allow_msg_counter: bool,
     /// True if single messages cannot be deleted.
@@ -115,10 +118,11 @@ pub struct StreamConfig {
     /// True if the stream cannot be purged.
     #[serde(skip_serializing_if = "is_default")]
     pub deny_purge: bool,
-    /// True if the stream refuses all changes for ever. Only an update can set it.
+    /// True if the stream permanently refuses all changes. Only an update can turn this setting on.
     #[serde(skip_serializing_if = "is_default")]
     pub sealed: bool,
-    /// Keys with texts. In an answer, `glocal.ignored` names the settings that do not apply as given.
+    /// Application-defined key-value pairs. In a response, `glocal.ignored` lists the settings that do not apply as
+    /// given.
     #[serde(skip_serializing_if = "is_default")]
     pub metadata: BTreeMap<String, String>,
     #[serde(flatten)]

@@ -45,7 +45,7 @@ impl Download {
         Ok(Self { store, info, reader, digest: Context::new(&SHA256), received_bytes: 0, state })
     }
 
-    /// Returns the description of the object. For a link, it is that of the target.
+    /// Returns the object's metadata. For a link, returns the metadata of the target.
     #[must_use]
     pub const fn info(&self) -> &ObjectInfo {
         &self.info
@@ -58,8 +58,8 @@ impl Download {
         Part::new(self.store, self.info, range)
     }
 
-    /// Returns the next chunk, or `None` after the last one. The last chunk comes only if size and SHA-256 of the whole
-    /// object are right. Earlier chunks are not verified yet.
+    /// Returns the next chunk, or `None` after the last one. The last chunk is returned only if the size and the
+    /// SHA-256 of the whole object are correct. Until then, the earlier chunks are unverified.
     ///
     /// # Errors
     /// [`BucketError::Damaged`], [`BucketError::Changed`], or the error of an outage that lasts more than a minute.

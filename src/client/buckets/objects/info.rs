@@ -16,26 +16,26 @@ use crate::stored::StoredMessage;
 
 const DIGEST_PREFIX: &str = "SHA-256=";
 
-/// Facts about an object that its writer chooses.
+/// Metadata that the writer of an object chooses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectMeta {
-    /// Name: any text. It is not a safe path.
+    /// Name of the object. The name can be any text, so it is not safe to use as a file path.
     pub name: String,
-    /// Text for people.
+    /// Human-readable description.
     pub description: String,
     /// Headers, each with its values.
     pub headers: BTreeMap<String, Vec<String>>,
-    /// Further pairs of texts.
+    /// Application-defined key-value pairs.
     pub metadata: BTreeMap<String, String>,
 }
 
-/// Description of a stored object or a link.
+/// Metadata of a stored object or a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectInfo {
     /// Name of the bucket.
     pub bucket: String,
-    /// Name of the object, and other facts from its writer.
+    /// Name of the object, and the other metadata that its writer chose.
     pub meta: ObjectMeta,
     /// Size in bytes.
     pub size: u64,
@@ -47,7 +47,7 @@ pub struct ObjectInfo {
     pub time: SystemTime,
     /// Target, if this is a link.
     pub link: Option<ObjectLink>,
-    /// Last token of the subject of the chunks. Each put has a new one.
+    /// Last token of the chunks' subject. Each upload gets a new id.
     pub id: String,
 }
 
@@ -88,7 +88,7 @@ enum Values {
 }
 
 impl ObjectMeta {
-    /// Returns only a name.
+    /// Returns metadata that contains only a name.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
     }

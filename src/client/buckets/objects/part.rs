@@ -35,7 +35,8 @@ impl Part {
         Self { store, info, wanted, position: 0, reader: None, is_broken: false }
     }
 
-    /// Returns the next bytes, or `None` after the last ones. These come only if no chunk of the object is missing.
+    /// Returns the next bytes, or `None` at the end of the range. The last bytes are returned only if no chunk of the
+    /// object is missing.
     ///
     /// # Errors
     /// As [`super::Download::next`]. After an error, or if the future is dropped, the part cannot be continued.

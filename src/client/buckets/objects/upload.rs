@@ -13,8 +13,8 @@ use crate::buckets::retry::RetryBudget;
 
 /// Writer of one object; see [`ObjectStore::upload`]. Readers get the old object until [`Upload::finish`].
 ///
-/// It continues after an outage of up to a minute. After an error, call [`Upload::abort`]. If it is dropped instead,
-/// a task deletes its chunks, as long as the runtime and the client live.
+/// An upload resumes after an outage of up to a minute. After an error, call [`Upload::abort`]. If the upload is
+/// dropped instead, a background task deletes its chunks, provided that the runtime and the client are still running.
 pub struct Upload {
     store: ObjectStore,
     meta: ObjectMeta,
@@ -51,7 +51,7 @@ impl Upload {
         }
     }
 
-    /// Sets a callback for progress. It gets the size in bytes of each chunk that the store confirms.
+    /// Sets a progress callback. The callback receives the size in bytes of each chunk that the store confirms.
     pub fn on_stored(&mut self, callback: impl Fn(u64) + Send + Sync + 'static) {
         self.chunks.on_stored = Box::new(callback);
     }
@@ -88,7 +88,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Makes the object visible, and deletes the chunks of the one that it replaces.
+    /// Makes the object visible, and deletes the chunks of the object that it replaces.
     ///
     /// # Errors
     /// After [`BucketError::NotStored`], the old object is unchanged. After other errors, the bucket has the old object
@@ -97,11 +97,12 @@ impl Upload {
         self.finish_if(|_| true).await
     }
 
-    /// Works as [`Self::finish`] if `holds` accepts the object that would be replaced, or `None` for a free name. No other
-    /// change can come between the test and the replacement.
+    /// Works as [`Self::finish`], if `holds` returns true for the object that would be replaced. `holds` receives
+    /// `None` if the name is unused. The check and the replacement are atomic.
     ///
     /// # Errors
-    /// As [`Self::finish`]. If `holds` refuses, the cause of [`BucketError::NotStored`] is [`BucketError::Unexpected`].
+    /// As [`Self::finish`]. If `holds` returns false, the error is [`BucketError::NotStored`] with the source
+    /// [`BucketError::Unexpected`].
     pub async fn finish_if(mut self, holds: impl Fn(Option<&ObjectInfo>) -> bool) -> Result<ObjectInfo, BucketError> {
         let info = match self.complete().await {
             Ok(info) => info,
@@ -123,7 +124,7 @@ impl Upload {
         Ok(info)
     }
 
-    /// Deletes the chunks that are stored so far. If that fails, it logs a warning.
+    /// Deletes the chunks that were stored so far. Logs a warning if the deletion fails.
     pub async fn abort(mut self) {
         self.chunks.discard().await;
     }
