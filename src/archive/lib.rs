@@ -1,17 +1,18 @@
-//! Writes a tenant's streams and buckets as files that other programs can read, and reads them into a tenant again. `docs/operate/export.md` has
-//! the layout.
+//! Exports a tenant's streams and buckets to files that other programs can read, and imports such files into a tenant.
+//! `docs/operate/export.md` describes the layout.
 //!
-//! Both are ordinary clients. Neither keeps more than a batch of messages in memory, and each can be repeated after an interruption: an
-//! export finds its place in its files, and an import in the store. Together they change nothing that a client can observe, or say so.
+//! The export and the import are ordinary clients. Neither keeps more than one batch of messages in memory. Both can
+//! resume after an interruption: an export finds its position in its files, and an import finds its position in the
+//! store. An export followed by an import preserves everything that a client can observe, or reports the difference.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `store` | requests to the store, and the caller's part in them |
-//! | `folder` | a directory that no name and no link leads out of |
+//! | `store` | requests to the store, and the services that the calling program provides |
+//! | `folder` | a directory from which no file name or symbolic link can escape |
 //! | `names` | the names of files |
-//! | `layout` | all files of an export; nothing else opens one |
-//! | `json`, `line` | their contents, within limits |
-//! | `export`, `import` | one stream at a time |
+//! | `layout` | all files of an export; no other module opens them |
+//! | `json`, `line` | the contents of these files, with size limits |
+//! | `export`, `import` | the export and the import, one stream at a time |
 //!
 //! The crate is internal to Glocal, and its API may change in any release.
 

@@ -1,7 +1,8 @@
-//! Saves a broker's files and streams, and brings them back. docs/internals/formats.md has the format.
+//! Backs up and restores a broker's files and streams. `docs/internals/formats.md` describes the format.
 //!
-//! A backup is a sequence of *parts*: the broker's files, an export for each tenant, and the list. It lies in a directory with a file
-//! for each part, or passes a pipe as one stream. The list comes last and names all other parts, so without it there is no backup.
+//! A backup is a sequence of *parts*: the broker's files, one export for each tenant, and an index, which the code
+//! calls the *list*. A backup is either a directory with one file for each part, or a single byte stream in a pipe. The
+//! list is written last and names all other parts, so a backup is complete only if it has its list.
 //!
 //! | module | job |
 //! | --- | --- |
@@ -10,7 +11,7 @@
 //! | `shelf`, `disk` | the directory that holds several backups, and the check that its disk is mounted |
 //! | `marks`, `service`, `proxies` | the broker's record of its backups, and the programs that run beside it |
 //! | `gather`, `root_key`, `sink`, `save` | finding a broker's files, writing parts, and making a backup |
-//! | `source`, `layout`, `target`, `restore` | reading parts, the new places of files, writing them, and a whole restore |
+//! | `source`, `layout`, `target`, `restore` | reading parts, choosing and writing the restored files, and a whole restore |
 //! | `review` | the risks that remain after a restore |
 //!
 //! The crate is internal to Glocal, and its API may change in any release.

@@ -1,8 +1,9 @@
 //! The command line: one file per subcommand, and one for each job that several commands share.
 //!
-//! Exit codes are 0 (success), 1 (refused or failed) and 2 (usage). An error is an `error: …` line on standard error for each mistake,
-//! optionally with a `hint: …` line below. If the reader of standard output closes the pipe, the command ends without an error. Keys and
-//! secrets are never printed, except new tokens and the one-time key of a broker's web page.
+//! The exit codes are 0 (success), 1 (refused or failed) and 2 (usage error). A command prints one `error: …` line on
+//! standard error for each error, optionally followed by a `hint: …` line. If the reader of standard output closes the
+//! pipe, the command exits without an error. Commands never print keys or secrets, except new tokens and the one-time
+//! key for a broker's dashboard.
 #![allow(rustdoc::invalid_html_tags, reason = "comments of arguments are their help, in which <name> is a placeholder")]
 
 use std::process::ExitCode;

@@ -1,22 +1,24 @@
-//! The *controller* is the broker that enrols other brokers and clients with tokens, renews their certificates, and gives each broker its
-//! *bundle* of signed rules. This crate has both its server and the brokers' calls to it.
+//! The *controller* is the broker that enrols other brokers and clients with tokens, renews their certificates, and
+//! gives each broker its *bundle* of signed rules. This crate contains both the controller's server and the code with
+//! which brokers contact it.
 //!
-//! The controller is also the *re-signer*, which signs the bundle again before it expires, and it has the fabric's directory with the CAs
-//! and the plan. Messages depend on it only where it is a broker on their way.
+//! The controller is also the *re-signer*, which signs the bundle again before it expires. It holds the fabric
+//! directory, with the CAs and the plan. Message delivery depends on the controller only if it is one of the brokers on
+//! the message's path.
 //!
-//! This crate is internal to Glocal. Each module uses only those before it:
+//! This crate is internal to Glocal. Each module uses only the modules above it in this table:
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `names` | holders of certificates and tokens |
-//! | `edit` | changes of a plan that keep its comments |
-//! | `directory` | the files of the controller, and the apply of a change |
-//! | `issuer` | decisions about tokens, enrolments, renewals, and lookups and lists of agents |
+//! | `names` | names of the holders of certificates and tokens |
+//! | `edit` | edits to a plan that preserve its comments |
+//! | `directory` | the controller's files, and applying a change to them |
+//! | `issuer` | decisions about tokens, enrolments and renewals, and lookups and lists of clients |
 //! | `server` | HTTP on `enroll_port` |
-//! | `keys` | warnings about the root and an open rekey |
+//! | `keys` | warnings about the root and about an unfinished rekey |
 //! | `maintenance` | the controller's own certificate and bundle, and its warnings |
 //! | `monitoring` | the controller's list of brokers, and its log of local commands |
-//! | `follower` | a broker's calls to its controller |
+//! | `follower` | a broker's requests to its controller |
 
 pub mod directory;
 pub mod edit;

@@ -1,22 +1,22 @@
 //! The decision logic of the Glocal message broker, without I/O: subjects, identities, access policy, routing, queues and limits.
 //!
-//! This crate decides how names are parsed, which principal a certificate proves and which operations it may do. It also decides
-//! which subscribers and brokers receive a message, and in which order bytes leave. Nothing is routed without a
-//! [`policy::Permit`]. Everything is deterministic: the time is an argument. The crate uses no sockets, files, clocks, threads or
-//! random numbers.
+//! This crate decides how subjects are parsed, which principal (authenticated identity) a certificate proves, and which
+//! operations that principal may perform. It also decides which subscribers and brokers receive a message, and in which
+//! order queued bytes are sent. Nothing is routed without a [`policy::Permit`]. All code is deterministic, and takes
+//! the time as an argument. The crate uses no sockets, files, clocks, threads or random numbers.
 //!
-//! The crate is internal to Glocal, and its API may change in any release. Programs use `glocal-client`.
+//! The crate is internal to Glocal, and its API may change in any release. Applications use `glocal-client`.
 //!
-//! Each row uses only the rows above it, and modules of its own row:
+//! Each module uses only the modules in its own row and in the rows above it:
 //!
 //! | modules | contents |
 //! | --- | --- |
 //! | [`limits`], [`time`], [`backoff`], [`guard`], [`hash`], [`text`], [`mod@format`], [`listener`] | constants, and values without dependencies |
 //! | [`name`], [`headers`], [`home`], [`site`], [`mqtt`], [`inquiry`], [`call`], [`jetstream`], [`keys`], [`deny`], [`count`] | vocabulary: names, keys, reasons and counters |
-//! | [`origin`] | the place and time at which a copied message was first stored |
+//! | [`origin`] | the place and time at which a replicated message was first stored |
 //! | [`outcome`] | the meaning of each refusal and drop for the operator |
 //! | [`quota`] | shares of rate, memory and processor time |
-//! | [`access`], [`sender`] | principals, the signed bundle, and rules about names |
+//! | [`access`], [`sender`] | principals, the signed bundle, and access rules for subjects |
 //! | [`seal`] | keys and replay windows of a sealed tenant |
 //! | [`queue`] | lanes of sessions and edges, and their schedulers |
 //! | [`mesh`] | edges, topology, routes, and the interest of other brokers |

@@ -1,14 +1,16 @@
-//! Gives each device of a list a folder with its key and certificate, and renews these in a later run.
+//! Enrols devices from a list. Each device gets a folder with its key and certificate, and a later run renews the
+//! certificates.
 //!
-//! New devices use a token that lets each use choose its name, so the controller's records and limits are those of any token. A renewal
-//! needs only the folder, or such a token if the key stays in the device. The caller makes the tokens.
+//! New devices enrol with a token that lets each device choose its name, so the controller keeps the same records and
+//! applies the same limits as for any token. A renewal needs only the device's folder. If the key stays in the device,
+//! a renewal needs such a token. The caller creates the tokens.
 //!
 //! | module | job |
 //! | --- | --- |
 //! | `list` | the names in a text or CSV file |
 //! | `folder`, `forms`, `password` | the files of one device: in PEM, and in DER and PKCS #12 |
 //! | `requests` | the certificate requests of devices that make their own keys |
-//! | `enrolment` | the calls to the controller for many folders |
+//! | `enrolment` | the requests to the controller for many folders |
 //!
 //! The crate is internal to Glocal, and its API may change in any release.
 

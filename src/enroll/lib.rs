@@ -1,23 +1,25 @@
 //! Joins a Glocal fabric with a token, and renews certificates, over EST (RFC 7030).
 //!
-//! A private key never leaves its machine. A Rust agent keeps its certificate up to date like this:
+//! A private key never leaves its machine. A Rust client keeps its certificate up to date like this:
 //!
 //! ```no_run
 //! # async fn agent(options: glocal_client::ConnectOptions) -> Result<(), Box<dyn std::error::Error>> {
-//! // The first call matters if the device was off until after the end of its certificate, or of a rekey.
+//! // The first call matters if the device was off while its certificate expired, or while a rekey was completed.
 //! if let Err(error) = glocal_enroll::renew_if_needed(&options).await {
 //!     eprintln!("the certificate was not renewed: {error}");
 //! }
 //! tokio::spawn(glocal_enroll::keep_renewed(options.clone()));
 //! let client = glocal_client::Client::connect(options.clone()).await?;
-//! // Without this, a client that a rekey has locked out is back within an hour.
+//! // Without this task, a client that a rekey has locked out can take up to an hour to reconnect.
 //! tokio::spawn(glocal_enroll::renew_when_refused(options, client.events()));
 //! # Ok(()) }
 //! ```
 //!
-//! The client reads its files for every connection, so it uses a renewed certificate from the next one on. The file of the certificate
-//! must be writable: at its first start, a program copies one that is not.
-//! An [`AddressBook`] finds the recipients of sealed messages by name.
+//! The client rereads its files for every connection, so its next connection uses the renewed certificate. The
+//! certificate file must be writable. If it is read-only, the application should copy it to a writable place when it
+//! first starts.
+//!
+//! An [`AddressBook`] looks up the recipients of sealed messages by name.
 
 mod address_book;
 #[doc(hidden)]

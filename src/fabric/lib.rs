@@ -1,9 +1,10 @@
 //! Generates the certificates, configurations and signed rules (*bundles*) of a *fabric*, a network of Glocal brokers, from the *plan* that
 //! describes it.
 //!
-//! [`apply()`] turns one readable [`Plan`] into a PKI, a signed bundle and a directory for each broker and agent. A plan with any mistake
-//! changes nothing. An apply overwrites only bundles, its state files, unedited configurations and the certificates that it renews. Private
-//! keys are readable only by their owner from the start. This crate uses no network, and its messages contain no secrets.
+//! [`apply()`] turns one human-readable [`Plan`] into a PKI, a signed bundle, and a directory for each broker and
+//! client. If the plan has any error, the apply changes nothing. An apply overwrites only bundles, its own state files,
+//! unedited configurations and the certificates that it renews. Private keys are readable only by their owner from the
+//! moment they are created. This crate does not use the network, and its messages contain no secrets.
 
 pub mod amend;
 pub mod apply;

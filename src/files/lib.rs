@@ -1,8 +1,9 @@
-//! Bounded reads, and atomic and durable changes of files. The store of streams has writes of its own.
+//! Size-limited reads of files, and atomic, durable changes to files. The stream store has its own code for writing.
 //!
-//! A file is written as a [`Draft`]: under a temporary name in its directory, and with its final mode from the start. The draft is
-//! synced and renamed, and then the directory is synced. So readers see the old file or the whole new one, also after a power cut,
-//! and other users can read a secret at no time. A failure deletes the draft.
+//! A file is first written as a [`Draft`], which has a temporary name in the same directory, and has its final mode
+//! from the start. The draft is synced and renamed, and then the directory is synced. Readers therefore see either the
+//! old file or the complete new file, even after a power failure. Other users can never read a secret. A failure
+//! deletes the draft.
 //!
 //! The crate is internal to Glocal, and its API may change in any release.
 

@@ -1,21 +1,21 @@
 //! `glocal forward`: moves the messages of a stream to another tenant, in any fabric, or into PostgreSQL. `docs/operate/partners.md` and
 //! `docs/start/sql.md` are the guides.
 //!
-//! The source pulls from a durable consumer, and the receiver's side stores. Both work at the same time, with a bounded queue between
-//! them. A message is acknowledged only after the receiver's confirmation. A forward stores nothing itself: the consumer has its position,
-//! and the receiver recognises a repeated message by its id.
+//! The source side pulls from a durable consumer, and the receiver's side stores the messages. Both sides run
+//! concurrently, with a bounded queue between them. A message is acknowledged only after the receiver has confirmed it.
+//! A forward stores nothing itself: the consumer holds its position, and the receiver detects duplicates by their ids.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `host` | needs from the program that runs the forward |
+//! | `host` | services of the program that runs the forward |
 //! | `end` | one connection to a broker |
 //! | `consumer`, `source` | the durable consumer, and its pulls |
-//! | `repeats`, `losses` | the order after a break, and the count of deleted messages |
-//! | `queue` | messages that are pulled and not confirmed |
-//! | `undecided` | refused messages, until it is clear who is at fault |
-//! | `notes` | the cause of a wait, for the stream's store |
-//! | `route`, `life` | the form in which a message reaches a tenant |
-//! | `target`, `refusal` | publishes at a tenant |
+//! | `repeats`, `losses` | ordering after an interruption, and the count of messages that the stream deleted unsent |
+//! | `queue` | messages that are pulled but not yet confirmed |
+//! | `undecided` | refused messages, until it is clear whether the message or the receiver is at fault |
+//! | `notes` | reports to the stream's store about why the forward is waiting |
+//! | `route`, `life` | the subject, headers, id and expiry with which a message reaches a tenant |
+//! | `target`, `refusal` | publishing into the receiving tenant |
 //! | `database` | inserts into PostgreSQL |
 //! | `log` | counters and events |
 

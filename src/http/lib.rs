@@ -1,15 +1,15 @@
-//! The HTTP/JSON API of a broker, for messages, streams and buckets. `docs/develop/http.md` describes the routes.
+//! The HTTP/JSON API of a broker, for messages, streams and buckets. `docs/reference/http.md` describes the routes.
 //!
-//! Each connection is a [`glocal_client::Client`] whose stream is a pipe to an ordinary session in the same task. This
-//! crate sees neither certificates nor policy, so a request can do only what its session can, and no header can name a
-//! tenant. It is internal to Glocal.
+//! Each HTTP connection uses a [`glocal_client::Client`], which a pipe connects to an ordinary session in the same
+//! task. This crate sees neither certificates nor policy. A request therefore has only the permissions of its session,
+//! and no header can select a tenant. The crate is internal to Glocal.
 //!
 //! | files | contents |
 //! | --- | --- |
 //! | `failure`, `names`, `headers`, `origin`, `target`, `shapes` | translation between HTTP and the mesh, without I/O |
 //! | `head`, `meaning`, `conditions`, `range`, `digest` | the headers of HTTP that change the meaning of a request |
 //! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
-//! | `memory`, `json`, `inflow`, `pace` | bounds on the memory and the time that a client can take |
+//! | `memory`, `json`, `inflow`, `pace` | limits on the memory and the time that a client can use |
 //! | `call`, `answer`, `date`, `handlers` | one request |
 //! | `dispatch`, `connection`, `parts` | one connection |
 

@@ -1,11 +1,11 @@
 //! Load generators and measurements for message brokers: the shared part of `glocal bench` and of the programs in `tests/bench`.
 //!
-//! Rates are open loop: a latency counts from the moment a message was due, even if it was sent later. Every published message is
-//! counted as arrived, lost, repeated or out of order. Messages that this side drops are counted separately. [`watch`] detects if
-//! the load program itself was too slow for useful results.
+//! The load is open loop: latency is measured from the moment that a message was due, even if it was sent later. Every
+//! published message is counted as arrived, lost, duplicated or out of order. Messages that the load generator itself
+//! drops are counted separately. [`watch`] detects whether the load generator was too slow to give useful results.
 //!
-//! The crate parses no command line. Only [`mesh`] connects to brokers of this project. Programs for other brokers disable that
-//! feature.
+//! The crate parses no command line. Only [`mesh`] connects to Glocal brokers. Load generators for other brokers
+//! disable that feature.
 
 pub mod cpu;
 pub mod flood_process;

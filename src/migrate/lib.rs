@@ -1,7 +1,9 @@
-//! Moves the streams and consumers of one account of a nats-server, the *server*, into a tenant. `docs/develop/migrate.md` is the guide.
+//! Migrates the streams and consumers of one nats-server account into a tenant. In this crate, *server* means that
+//! nats-server. `docs/develop/migrate.md` is the guide.
 //!
-//! It uses only the server's client API, and deletes and acknowledges nothing there. All progress is in the tenant's closed
-//! streams, so any call can be interrupted and repeated.
+//! A migration uses only the server's client API, and neither deletes nor acknowledges anything there. It keeps all its
+//! progress in the tenant's *closed* streams, which clients cannot use yet. Any call can therefore be interrupted and
+//! repeated.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -9,13 +11,13 @@
 //! | `info` | the server's streams and consumers as values |
 //! | `account` | requests to the server's JetStream API |
 //! | `reader` | the messages of one stream |
-//! | `schedules` | schedules that have ended on the server, or will |
+//! | `schedules` | schedules that have ended on the server, or that will end there |
 //! | `writers` | messages that the server writes by itself |
 //! | `target` | requests to the tenant's store |
 //! | `plan` | refused and changed settings, and the quota |
-//! | `survey` | state that does not move as it is |
-//! | `passes` | copying, comparing and opening |
-//! | `import` | the same requests for a stream from files |
+//! | `survey` | state that a migration does not carry over unchanged |
+//! | `passes` | copying the streams, comparing them, and opening them to clients |
+//! | `import` | the same requests, for a stream that is read from files |
 
 mod account;
 mod error;

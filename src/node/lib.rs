@@ -1,9 +1,10 @@
 //! The Glocal broker: all code of one node that uses sockets, files, clocks and cryptography.
 //!
-//! It moves bytes between connections and the state machines of `glocal-engine`, which make the decisions. Sessions (connections of
-//! clients) and bridges (connections between brokers) meet only in `glocal-core`. No tenant is ever read from a message.
+//! This crate moves bytes between connections and the state machines of `glocal-engine`, which make the decisions.
+//! Sessions (client connections) and bridges (connections between brokers) interact only through `glocal-core`. The
+//! tenant is never read from a message.
 //!
-//! This crate is internal to Glocal. Each folder uses only those before it:
+//! This crate is internal to Glocal. Each folder uses only the folders above it in this table:
 //!
 //! | folder | contents |
 //! | --- | --- |
@@ -13,7 +14,7 @@
 //! | `trust` | certificates, signatures of bundles, and the configuration of TLS |
 //! | `turns`, `control_queue` | fair shares of the processor, and of the control task |
 //! | `edges`, `clients`, `streams`, `reloader`, `controller` | shared state of each of these parts |
-//! | `counters`, `audit`, `page_keys`, `watch` | counters for metrics, the log of changes, logins of the web page, and the history of problems |
+//! | `counters`, `audit`, `page_keys`, `watch` | counters for metrics, the audit log, dashboard logins, and the history of problems |
 //! | `context` | [`context::Context`], the handles of all this state, which every task gets |
 //! | `accept`, `effects` | accept loops of all ports; the execution of a client's operations |
 //! | `start` | reading and checking all files, before any port is open |
@@ -21,8 +22,8 @@
 //! | `session` | connections of clients |
 //! | `bridge` | connections to other brokers |
 //! | `home` | task that serves streams |
-//! | `usage` | records of each tenant's usage |
-//! | `ops` | operators' socket, metrics, health routes, web page and logs |
+//! | `usage` | usage records of each tenant |
+//! | `ops` | the operator's socket, metrics, health checks, the dashboard and logs |
 //! | `tasks` | control task and periodic tasks |
 //! | `node` | [`Node`], which opens the ports and starts all tasks |
 

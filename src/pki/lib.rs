@@ -1,10 +1,13 @@
 //! Verification of certificates for brokers, clients and tools.
 //!
-//! [`verify`] checks that a chain leads to a root of the fabric, and reads the names of its leaf. [`verify_head`]
-//! checks that a root has certified the key that signed a bundle. Sizes are checked before parsing. Only certificates
-//! on the verified path count; all other ones are ignored. Nothing here does I/O; the time is an argument.
-//! [`verify_client`] also accepts the own CAs of a client's tenant.
-//! Admission is the next step and belongs to the bundle (`glocal_core::access::bundle`).
+//! [`verify`] checks that a chain leads to a root of the fabric, and reads the names in its leaf certificate.
+//! [`verify_client`] also accepts the CAs that a client's tenant runs itself. [`verify_head`] checks that a root has
+//! certified the key that signed a bundle.
+//!
+//! Sizes are checked before parsing. Only the certificates on the verified path count, and all others are ignored. This
+//! crate does no I/O, and takes the time as an argument.
+//!
+//! Verification alone admits nobody. The bundle decides on admission in the next step (`glocal_core::access::bundle`).
 
 use std::time::Duration;
 

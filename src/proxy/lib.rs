@@ -1,5 +1,6 @@
-//! Ports for programs that cannot use a certificate: [`nats`] for one client of NATS, and [`mqtt`] for devices with passwords. Each
-//! connection gets a session of its own at a broker, and the proxy passes its bytes on unchanged.
+//! Proxies for applications that cannot use a certificate. [`nats`] serves NATS applications under one client identity,
+//! and [`mqtt`] serves devices that log in with passwords. Each connection gets its own session at a broker, and the
+//! proxy relays its bytes unchanged.
 //!
 //! The crate is internal to Glocal, and its API may change in any release.
 

@@ -1,9 +1,9 @@
 //! Parsers for Glocal's settings files: a broker's configuration and the *plan* (the description of all brokers and tenants) in
 //! TOML, and the `key=value` files of Cresco, Glocal's predecessor.
 //!
-//! The parsers turn the text of a file into an owned tree with line numbers. They collect all errors, so that they are
-//! reported at once. Errors about duplicate keys contain the key. A [`Reader`] takes checked values from the tree, key by key.
-//! This crate does not access files.
+//! The parsers turn the text of a file into an owned tree with line numbers. They collect all errors, so that the
+//! caller can report them at once. An error about a duplicate key contains that key. A [`Reader`] takes validated
+//! values from the tree, key by key. This crate does not access files.
 
 mod at;
 mod encoding;

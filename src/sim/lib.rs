@@ -1,10 +1,15 @@
 //! Deterministic simulation of many Glocal brokers, with an oracle.
 //!
-//! Brokers are the engine's own state machines: the control plane (*control half*), and the data plane (*data half*) of sessions, lanes,
-//! readers and writers. There are no sockets, clocks or threads: bytes wait in queues, and time is a number. One seeded generator makes
-//! all random decisions, so the same seed always gives the same run, to the last byte. The oracle knows the plan and the requests of
-//! clients, but not the engine's state. It decides which clients may receive a message, and after a rest, which must have received it. It
-//! also checks the bytes on the wire with a parser of its own. TLS, QUIC, certificates and real threads are not covered.
+//! The simulated brokers are the engine's own state machines. These are the control plane (*control half*), and the
+//! data plane (*data half*) with its sessions, lanes, readers and writers. The simulation has no sockets, clocks or
+//! threads: bytes wait in queues, and time is a number. One seeded generator makes all random decisions, so the same
+//! seed always gives the same run, byte for byte.
+//!
+//! The oracle knows the plan and the clients' requests, but not the engine's state. It decides which clients may
+//! receive a message. Once the simulation has settled, it also decides which clients must have received the message.
+//! The oracle checks the bytes on the wire with its own parser.
+//!
+//! The simulation does not cover TLS, QUIC, certificates or real threads.
 #![allow(
     clippy::indexing_slicing,
     reason = "the simulator makes its own indexes, so a wrong one is its bug, and must panic"

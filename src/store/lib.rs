@@ -1,4 +1,4 @@
-//! Databases for durable streams, and the encryption in front of them.
+//! Databases for durable streams, and the encryption layer above them.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -9,12 +9,12 @@
 //! | `backend`, `role` | the choice between the two databases below, and the role of a broker for its store |
 //! | `postgres` | the database of a cell: lease, takeover, commits and reads |
 //! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
-//! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint: in memory, on the disk, and whether they pile up |
-//! | `courtesy` | pauses of a checkpoint, which give the processor to small tenants |
+//! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint, in memory and on disk, and the signal that checkpoints fall behind |
+//! | `courtesy` | pauses in a checkpoint, which yield the CPU to small tenants |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |
 //! | `address`, `page`, `tree` | keys and pages of redb's file, and walks through them |
-//! | `verified`, `page_copies`, `quarantine`, `bookkeeping` | damage in redb: checksums, copies of shared pages, changes that a page cannot take, and redb's own tables |
-//! | `heads`, `recent_heads`, `version`, `stamp` | the owners of rows, the version of the file, and the proof that the files belong together |
+//! | `verified`, `page_copies`, `quarantine`, `bookkeeping` | corruption in redb: checksums, copies of shared pages, changes that a damaged page cannot accept, and redb's own tables |
+//! | `heads`, `recent_heads`, `version`, `stamp` | each tenant's metadata record, the file's format version, and the proof that the files belong together |
 //! | `disk`, `ordered` | files, free space, the reserve, and the order of writes |
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Durable streams: every decision about stored messages, without I/O.
 //!
-//! The *home* of a tenant is the broker that stores its streams. It keeps rows of encrypted values in a [`store::Store`].
+//! The *home* of a tenant is the broker that stores its streams. The home keeps rows with encrypted values in a
+//! [`store::Store`].
 
 pub mod check;
 mod clock;

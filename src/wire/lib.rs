@@ -5,9 +5,9 @@
 //! prefix. Relays decode data frames without allocation and rewrite them with one copy. The data streams between two brokers
 //! consist of slices, which multiplex the frames of many tenants.
 //!
-//! Sizes are checked first. No input from a peer can cause a panic or an allocation beyond a named limit. All encoded
-//! frames can be decoded. This crate does no I/O and uses no clock or randomness. Callers decide if a frame is allowed
-//! at this time and if its names may be used.
+//! Sizes are checked first. No input from a peer can cause a panic, or an allocation beyond a named limit. Every frame
+//! that this crate encodes can be decoded again. The crate does no I/O, and uses no clock or randomness. The caller
+//! decides whether a frame is allowed in the current state, and whether the peer may use its subjects.
 //!
 //! - [`frame::next_frame`] finds the next frame in a receive buffer.
 //! - [`control::Control`] is the body of a control frame.
