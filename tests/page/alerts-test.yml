@@ -72,7 +72,7 @@ tests:
           - exp_labels: { severity: warning, instance: hq, tenant: acme, reason: not-retained }
             exp_annotations:
               summary: hq keeps refusing retained values or subscriptions of acme (not-retained)
-              description: "'glocal sessions --tenant acme' at the tenant's store names the clients that hold most."
+              description: "'glocal sessions --tenant acme' at the tenant's store names the clients that hold the most."
       - { eval_time: 25m, alertname: GlocalStoredMessagesLost, exp_alerts: [] }
   # One edge fails. The other one is that of a broker which has only got its token.
   - interval: 1m
@@ -93,7 +93,7 @@ tests:
           - exp_labels: { severity: warning, instance: hq, edge: invited }
             exp_annotations:
               summary: Edge invited of hq is down, and was not seen up in the last day
-              description: Has its peer joined? 'glocal edges' shows the cause.
+              description: Check that the peer broker has joined. 'glocal edges' shows the cause.
   # A cut of 20 minutes, after which the copy of acme catches up, and has missed messages. The copy of beta is full, and is deleted.
   - interval: 1m
     input_series:
@@ -115,15 +115,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: hq, tenant: acme, origin: plant }
             exp_annotations:
-              summary: Copies of acme at hq hear nothing from plant
-              description: They catch up by themselves when the origin is back. 'glocal edges' and 'glocal routes' show the path.
+              summary: Replication for acme at hq gets no response from plant
+              description: Replication catches up automatically when the origin is reachable again. 'glocal edges' and 'glocal routes' show the path.
       - { eval_time: 26m, alertname: GlocalCopyStalled, exp_alerts: [] }
       - eval_time: 16m
         alertname: GlocalCopyStopped
         exp_alerts:
           - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant, state: full }
             exp_annotations:
-              summary: Copies of beta from plant have stopped (full)
+              summary: Replication for beta from plant has stopped (full)
               description: "'glocal page' at hq names the streams, with the cause."
       - { eval_time: 24m, alertname: GlocalCopyMissedMessages, exp_alerts: [] }
       - eval_time: 26m
@@ -131,30 +131,30 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: hq, tenant: acme, origin: plant }
             exp_annotations:
-              summary: plant has deleted messages of acme before hq had copied them
-              description: "'glocal page' names the streams. Raise their limits at the origin, so that they outlast a cut."
+              summary: plant has deleted messages of acme before hq had replicated them
+              description: "'glocal page' names the streams. Raise their limits at the origin, so that they keep their messages throughout an outage."
       - { eval_time: 90m, alertname: GlocalCopyMissedMessages, exp_alerts: [] }
       - eval_time: 11m
         alertname: GlocalCopyMayHaveMissedMessages
         exp_alerts:
           - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant }
             exp_annotations:
-              summary: plant has deleted messages of beta that hq may have wanted
-              description: "The origin was restored, or has lost the consumer of a copy with filters. 'glocal page' names the streams."
+              summary: plant has deleted messages of beta that hq may have needed
+              description: "The origin was restored, or has lost the consumer of a filtered source or mirror. 'glocal page' names the streams."
       - eval_time: 11m
         alertname: GlocalCopyRestarted
         exp_alerts:
           - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant }
             exp_annotations:
-              summary: A copy of beta from plant has begun again
-              description: One end was restored, or the origin was made again. A stream at hq may have messages twice.
+              summary: Replication for beta from plant has started over
+              description: One of the two stores was restored, or the origin stream was recreated. A stream at hq may contain duplicates.
       - eval_time: 70m
         alertname: GlocalCopyFallsBehind
         exp_alerts:
           - exp_labels: { severity: warning, instance: hq, tenant: beta, origin: plant }
             exp_annotations:
-              summary: Copies of beta at hq fall further behind plant
-              description: The origin stores more than the path carries. 'glocal edges' shows the queues and caps.
+              summary: Replication for beta at hq is falling further behind plant
+              description: The origin stores messages faster than the path can carry them. 'glocal edges' shows the queues and rate limits.
   # One site has a burst of ten minutes. The other one keeps growing.
   - interval: 1m
     input_series:
@@ -167,14 +167,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: b1, tenant: beta, site: plant }
             exp_annotations:
-              summary: The quota of beta at site plant lasts 2h 0m 0s
+              summary: The quota of beta at site plant will be full in 2h 0m 0s
               description: Limit or purge a stream, or raise the site's stream_bytes in the plan.
       - eval_time: 31m
         alertname: GlocalSiteDiskEndsSoon
         exp_alerts:
           - exp_labels: { severity: warning, instance: b1 }
             exp_annotations:
-              summary: The disk of b1 lasts 1h 0m 0s
+              summary: The disk of b1 will be full in 1h 0m 0s
               description: Free some space, or limit a stream. 'glocal status' shows the growth of each site.
   # A ship leaves, and its grace period ends half an hour later.
   - interval: 1m
@@ -200,8 +200,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: hq, broker: plant/b1 }
             exp_annotations:
-              summary: plant/b1 has stopped calling its controller
-              description: Run 'glocal status' on its machine. If it is gone for good, remove or revoke it.
+              summary: plant/b1 has stopped contacting its controller
+              description: Run 'glocal status' on its machine. If the broker is permanently gone, remove or revoke it.
   # A quota is full for five minutes. The warning that follows a refusal wakes nobody.
   - interval: 1m
     input_series:
