@@ -129,8 +129,9 @@ fn dead_ends(files: &[(String, String)]) -> Vec<String> {
             }
         }
         for (number, line) in text.lines().enumerate() {
-            // Text names a page from its own folder, from the root, or by its name in `docs`.
-            let is_there = |page: &&str| [folder, "", "docs"].iter().any(|from| targets.has(from, page));
+            // Text names a page from its own folder, from the root, or from `docs`. Generators name it from their reference page.
+            let is_there =
+                |page: &&str| [folder, "", "docs", "docs/reference"].iter().any(|from| targets.has(from, page));
             dead.extend(named_pages(line).filter(|page| !is_there(page)).map(|page| (number, page.to_owned())));
             dead.extend(citation(line).map(|cited| (number, cited)));
         }
