@@ -61,6 +61,8 @@ connects() { device whoami --server site.example:33000 "$@"; }
 folder_connects() { connects --root "$FOLDER/root.pem" --cert "$FOLDER/agent.pem" --key "$FOLDER/agent.key"; }
 renews() { same "$(device renew --json "$@" | jq -r .result)" renewed; }
 
+names_port() { certificate "$1" -ext authorityInfoAccess | grep -F ":$2/"; }
+
 # lasts FILE DAY: the certificate is valid on this day from now.
 lasts() { certificate "$1" -checkend "$(($2 * 86400))"; }
 
@@ -110,6 +112,20 @@ must 'the site follows' eventually 60 names_controller "$(state_of b1)/node.pem"
 remove_address 192.0.2.10
 check 'the device renews although its address of the hub is gone' eventually 30 renews --folder "$FOLDER"
 check '… and has the new one' names_controller "$FOLDER/agent.pem" new.example
+
+# The port of a router that forwards to the hub changes twice. The plan then no longer has the one in the device's certificate.
+forward_port() {
+    "${PROBE[@]}" forward "$1" new.example:32020 >/dev/null 2>&1 &
+    say "$!" >"$MESH_DIR/run/forward-$1.sub"
+    disown
+    sed -i '/^enroll_address/d; s/^enroll_port.*/&\nenroll_address = "new.example:'"$1"'"/' "$(state_of hq)/fabric/plan.toml"
+    on hq fabric apply --yes && eventually 60 names_port "$(state_of b1)/node.pem" "$1"
+}
+for port in 444 445; do
+    must "the site follows to the forwarded port $port" forward_port "$port"
+    check '… and so does the device' eventually 90 renews --folder "$FOLDER"
+    check '… which names that port' names_port "$FOLDER/agent.pem" "$port"
+done
 
 # ── Years
 for ((day = STEP_DAYS; day - STEP_DAYS < DAYS; day += STEP_DAYS)); do

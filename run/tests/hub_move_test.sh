@@ -77,6 +77,8 @@ check 'the hub names the dependants' eventually 30 status_has hq 'old.example:32
 check 'renewals of sites still work' sites_get_a_new_host second.example
 check '… and keep the old address' sites_name old.example
 check 'so does that of a client' renews_at other old.example --force
+must "the hub's own client renews" on hq renew
+check '… and still connects' on hq whoami
 stop_broker b1
 must 'the site starts again' start_broker b1
 check '… and dials the old address' eventually 20 has_edges_up b1 1
@@ -113,7 +115,8 @@ must 'the late site starts with one setting' start_broker late
 check '… gets a certificate with the new address' eventually 60 names_controller "$(state_of late)/node.pem" new.example
 check '… and its edge' eventually 60 has_edges_up late 1
 check '… and says that the setting can go' eventually 20 status_has late 'remove controller_address'
-check 'the late client cannot renew' fails_with 'cannot reach the controller at old.example' on sleeper renew --force
+check 'the late client is warned' grep 'a renewal would fail now' <<<"$(on sleeper renew 2>&1)"
+check '… and cannot renew' fails_with 'cannot reach the controller at old.example' on sleeper renew --force
 check '… except with the new address' renews_at sleeper new.example --controller new.example:32020
 check 'nobody is left behind' eventually 30 status_lacks hq 'is still named'
 

@@ -92,6 +92,8 @@ check 'without consent, the hub gets a refusal' \
 check '… which the site logs' log_has relay "operator may not read 'log 5'"
 must 'the relay consents' set_setting relay 'remote_status = true'
 check '… and then answers' on hq status --broker north/relay
+sed -i 's/^remote_status.*/http_port = 0/' "$(state_of relay)/node.toml"
+check 'a withdrawal counts beside a change that needs a restart' fails_with 'does not allow' on hq status --broker north/relay
 check 'only the controller can ask' fails_with 'only the controller' on relay status --broker plant/b1
 check 'an unknown broker is named' fails_with 'no broker yard/b8' on hq status --broker yard/b8
 check 'one that has not joined is unreachable' eventually 20 fails_with 'unreachable: it has not joined' on hq status --broker yard/b9

@@ -8,7 +8,7 @@ use std::time::Duration;
 use glocal_client::ConnectOptions;
 use glocal_core::name::HostPort;
 use glocal_devices::{renewal_options, update_forms};
-use glocal_enroll::{Chain, Controller, Renewal, renew, renew_at, renew_if_needed};
+use glocal_enroll::{Chain, Controller, Renewal, renew, renew_at, renew_or_check};
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
@@ -171,11 +171,18 @@ async fn renew_folder(path: &Path, args: &Args) -> anyhow::Result<Renewal> {
 }
 
 async fn renew_when_ready(options: &ConnectOptions, args: &Args) -> anyhow::Result<Renewal> {
+    // Otherwise a daily job would look healthy until the certificate is due.
+    let warn = |obstacle| {
+        if !args.force {
+            let advice = "if the hub has moved, pass its new address as --controller";
+            complain("warning", &format!("a renewal would fail now: {obstacle}; {advice}"));
+        }
+    };
     let attempt = || async {
         if let Some(address) = args.controller.clone().filter(|_| Controller::of(options).is_ok()) {
             return renew_at(address, options).await.map(Renewal::Renewed);
         }
-        match renew_if_needed(options).await? {
+        match renew_or_check(options, warn).await? {
             Renewal::NotDue(_) | Renewal::Waiting(_) if args.force => renew(options).await.map(Renewal::Renewed),
             other => Ok(other),
         }

@@ -43,6 +43,7 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
             pause = pause.max(began.elapsed() * SEARCH_PAUSE_FACTOR);
             checked = behind.as_ref().is_ok_and(Vec::is_empty).then_some(addresses);
             if let Ok(behind) = behind {
+                note_former_addresses(&controller, &behind);
                 context.controller.enrolment.set_warning("move", move_warning(&behind));
             }
         }
@@ -50,11 +51,20 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
     }
 }
 
+fn note_former_addresses(controller: &Controller, behind: &[Dependant]) {
+    let mut former = controller.former_addresses.lock();
+    for Dependant { address, .. } in behind {
+        if !former.contains(address) {
+            former.push(address.clone());
+        }
+    }
+}
+
 fn move_warning(behind: &[Dependant]) -> Option<String> {
     (!behind.is_empty()).then(|| {
         format!(
             "the controller has moved, but {}. Keep the earlier address working until they have renewed at the new one. \
-             Brokers do that by themselves, and clients with 'glocal renew'",
+             Brokers do that by themselves, and clients with 'glocal renew'. If it is gone, see docs/operate/remote-sites.md",
             Dependant::describe(behind)
         )
     })

@@ -28,7 +28,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use glocal_core::limits::{FETCH_WAIT_SECONDS, HANDSHAKE_MS_MAX, TCP_HANDSHAKE_BYTES};
-use glocal_core::name::NodeId;
+use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::api;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::APPLIED_PLAN;
@@ -78,6 +78,8 @@ pub(crate) struct Controller {
     is_settled: AtomicBool,
     /// True if a broker may have a leaf key for which no apply has encrypted the keys of its sealed tenants.
     pub(crate) has_new_leaf: AtomicBool,
+    /// Earlier addresses of the controller that certificates have named since its start. The plan forgets a forwarded port.
+    pub(crate) former_addresses: Mutex<Vec<HostPort>>,
     fetches: fetches::Fetches,
     /// Brokers whose last records of usage have named a tenant of others.
     foreign_usage: Mutex<std::collections::BTreeSet<NodeId>>,
@@ -112,6 +114,7 @@ impl Controller {
             usage_callers: Mutex::default(),
             // The controller may have stopped between a join and the apply.
             has_new_leaf: AtomicBool::new(true),
+            former_addresses: Mutex::default(),
             fetches: fetches::Fetches::default(),
             authorities: est::Authorities::default(),
             queues: Queues::default(),

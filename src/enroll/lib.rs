@@ -55,11 +55,11 @@ pub use controller::{Controller, with_proxy};
 pub use error::EnrollError;
 pub use file::{check_writable, replace_file};
 pub use join::{Applicant, Enrolled, new_key};
-#[doc(hidden)]
-pub use renew::request_certificate;
 pub use renew::{
     Renewal, keep_renewed, renew, renew_at, renew_if_due, renew_if_needed, renew_when_refused, request_renewal,
 };
+#[doc(hidden)]
+pub use renew::{renew_or_check, request_certificate};
 pub use token::{Secret, Token, TokenError};
 #[doc(hidden)]
 pub use waiting::Waiting;

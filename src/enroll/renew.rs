@@ -162,6 +162,17 @@ fn can_wait_for(old: &Chain, new: &Chain) -> bool {
 /// # Errors
 /// [`EnrollError`].
 pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, EnrollError> {
+    renew_or_check(options, |_| ()).await
+}
+
+/// Works as [`renew_if_needed`]. If the certificate is not due, and the controller cannot be reached, `on_obstacle` gets the reason.
+///
+/// # Errors
+/// [`EnrollError`].
+pub async fn renew_or_check(
+    options: &ConnectOptions,
+    on_obstacle: impl FnOnce(EnrollError),
+) -> Result<Renewal, EnrollError> {
     let mut renewal = renew_if_due(options).await?;
     let is_young = match renewal {
         Renewal::NotDue(_) => true,
@@ -171,7 +182,12 @@ pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, Enroll
     let authorities = match Authorities::fetch(&Controller::of(options)?, options).await {
         Ok(authorities) => authorities,
         Err(busy @ EnrollError::NotReady(_)) if is_young => return Err(busy),
-        Err(_) => return Ok(renewal),
+        Err(obstacle) => {
+            if is_young {
+                on_obstacle(obstacle);
+            }
+            return Ok(renewal);
+        }
     };
     if is_young && let Some(chain) = follow(options, &authorities).await? {
         renewal = Renewal::Renewed(chain);

@@ -1,8 +1,10 @@
 """Tries what a site's enroll_proxy_port must refuse. run/tests/enroll_proxy_test.sh runs it in a network of its own.
 
 usage: enroll_proxy.py PORT CONTROLLER targets|connections|hold|bytes
+       enroll_proxy.py PORT CONTROLLER forward FROM_PORT TO    plays a router that forwards a port
 """
 
+import asyncio
 import contextlib
 import select
 import socket
@@ -128,4 +130,23 @@ def daily_bytes():
     check("further addresses are refused when the day's bytes are used", counts[-1] == 0, counts)
 
 
-{"targets": targets, "connections": connections, "hold": hold, "bytes": daily_bytes}[sys.argv[3]]()
+async def copy(reader, writer):
+    with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+        while data := await reader.read(65536):
+            writer.write(data)
+
+
+async def forward_port(port, target):
+    async def serve(reader, writer):
+        target_reader, target_writer = await asyncio.open_connection(*target.split(":"))
+        await asyncio.gather(copy(reader, target_writer), copy(target_reader, writer))
+
+    server = await asyncio.start_server(serve, "0.0.0.0", port)
+    await server.serve_forever()
+
+
+def forward():
+    asyncio.run(forward_port(*sys.argv[4:]))
+
+
+{"targets": targets, "connections": connections, "hold": hold, "bytes": daily_bytes, "forward": forward}[sys.argv[3]]()

@@ -113,6 +113,7 @@ pub enum DialError {
 
 const fn meaning(status: u16) -> &'static str {
     match status {
+        429 => "a limit of the proxy is reached; try again later, or ask its operator",
         500.. => "check that the server runs, and that the proxy can resolve and reach it",
         _ => "check that this is the proxy's port, and that it allows CONNECT",
     }

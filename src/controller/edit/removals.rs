@@ -78,9 +78,8 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     let before = old.controller().map(|node| node.shared_addresses()).unwrap_or_default();
     // An address that is no longer the preferred one keeps working.
     let after = new.controller_addresses();
-    let which = if before.len() > 1 { "certificates" } else { "all certificates" };
     for address in before.iter().filter(|address| !after.contains(address)) {
-        lost.push(format!("the controller's address {address}, at which {which} renew"));
+        lost.push(format!("the controller's address {address}, at which certificates renew"));
     }
     lost
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
 use glocal_core::listener::Listener;
-use glocal_core::name::NodeId;
+use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::NodePlan;
@@ -88,7 +88,8 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     tokio::time::sleep(PAUSE).await;
     let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
     let source = || Source { plan: controller.plan(), holding: controller.context.reloader.holding() };
-    let offer_of = |source: &Source| source.offer(node, call.named_controller().as_ref(), health_to);
+    let named = call.named_controller();
+    let offer_of = |source: &Source| source.offer(node, named.as_ref(), &controller.former_addresses.lock(), health_to);
 
     let mut present = source();
     let mut offer = offer_of(&present)?;
@@ -200,15 +201,31 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
         nodes = open.collect();
     }
     let is_shared = needs_shared_ports(call, &plan);
+    let named = call.named_controller();
+    let text = |node: &NodePlan, address: HostPort| {
+        let earlier =
+            named.as_ref().filter(|_| node.is_controller()).and_then(|named| before_move(&plan, named, &address));
+        earlier.unwrap_or(address).to_string()
+    };
     let native =
-        |node: &&NodePlan| node.shared_address().filter(|_| is_shared).or(node.client_address(Listener::Native));
-    let servers = nodes.iter().filter_map(native).map(|address| address.to_string()).collect();
-    let of = |listener| nodes.iter().filter_map(|node| Some(node.client_address(listener)?.to_string())).collect();
+        |node: &NodePlan| node.shared_address().filter(|_| is_shared).or(node.client_address(Listener::Native));
+    let servers = nodes.iter().filter_map(|node| Some(text(node, native(node)?))).collect();
+    let of = |listener| nodes.iter().filter_map(|node| Some(text(node, node.client_address(listener)?))).collect();
     Ok(json(&Brokers { servers, nats: of(Listener::Nats), mqtt: of(Listener::Mqtt) }))
+}
+
+/// Returns an address of the controller's broker as it was before a move that the caller has not followed. The new one may be mistyped.
+fn before_move(plan: &Plan, named: &HostPort, address: &HostPort) -> Option<HostPort> {
+    let present = plan.moved_controller_address(named).filter(|_| plan.has_controller_host(named))?;
+    if *address == present {
+        return Some(named.clone());
+    }
+    HostPort::new(named.host(), address.port()).ok().filter(|_| address.host() == present.host())
 }
 
 /// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no other port.
 fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
     let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
-    call.parameter("via") == Some("proxy") || (has_single_port && call.named_controller() == plan.controller_address())
+    let present = call.named_controller().and_then(|named| plan.renewed_controller_address(Some(&named)));
+    call.parameter("via") == Some("proxy") || (has_single_port && present == plan.controller_address())
 }

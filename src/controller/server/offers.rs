@@ -44,6 +44,7 @@ impl Source {
         &self,
         id: &NodeId,
         named: Option<&HostPort>,
+        former: &[HostPort],
         health_to: Option<u64>,
     ) -> Result<Option<Offer>, Refusal> {
         let plan = &*self.plan;
@@ -62,7 +63,7 @@ impl Source {
             addresses: addresses_of(plan, id),
             tunnels: tunnels_of(plan, id, named),
             hosts: node.hosts.clone(),
-            proxy_targets: if has_proxy { proxy_targets(plan, moved_to.as_ref()) } else { Vec::new() },
+            proxy_targets: if has_proxy { proxy_targets(plan, former, moved_to.as_ref()) } else { Vec::new() },
             moved_to: moved_to.map(|address| address.to_string()),
             away_days: plan.away.map(Away::days),
             has_run: false,
@@ -89,9 +90,11 @@ impl Source {
 
 /// Returns the addresses that devices may ask a broker's proxy for. The proxy leads each to the controller, so a device would take
 /// even a mistyped one for proved. Therefore an address is left out while the broker itself has not reached it.
-fn proxy_targets(plan: &Plan, unproved: Option<&HostPort>) -> Vec<String> {
-    let proved = plan.controller_addresses().into_iter().filter(|address| Some(address) != unproved);
-    proved.map(|address| address.to_string()).collect()
+fn proxy_targets(plan: &Plan, former: &[HostPort], unproved: Option<&HostPort>) -> Vec<String> {
+    let planned = plan.controller_addresses();
+    let former = former.iter().filter(|address| plan.has_controller_host(address) && !planned.contains(address));
+    let proved = planned.iter().chain(former).filter(|address| Some(*address) != unproved);
+    proved.map(HostPort::to_string).collect()
 }
 
 impl Offer {

@@ -95,6 +95,12 @@ impl Reloader {
         report
     }
 
+    /// Returns the configuration as its file has it now, or `None` if that has errors. It need not be in force.
+    pub(crate) fn config_on_disk(&self, context: &Context) -> Option<Config> {
+        let loaded = Config::load(&context.config().file, &self.overrides, config::environment());
+        loaded.ok().map(|loaded| loaded.config)
+    }
+
     fn refuse(&self, report: &mut Report, what: &str, text: String) {
         if !self.pending.is_known(&text) {
             tracing::error!("{what} refused, the present one stays in force: {text}");

@@ -15,8 +15,10 @@ async fn consented(context: &Context, query: Option<Query>) -> Result<String, Re
     let unknown = || Refusal::new(RefusalCode::UnknownRequest, "its release does not know this question");
     let request = Request::from(query.ok_or_else(unknown)?);
     let what = glocal_core::text::printable(request.to_string().as_bytes());
-    if !context.config().remote_status {
-        tracing::warn!(target: crate::audit::TARGET, "the controller's operator may not read '{what}': remote_status is false");
+    // A change that needs a restart keeps a whole file out of force, and must not keep a withdrawn consent alive.
+    let on_disk = context.reloader.config_on_disk(context);
+    if !on_disk.is_some_and(|config| config.remote_status) {
+        tracing::warn!(target: crate::audit::TARGET, "the controller's operator may not read '{what}': the configuration has errors, or lacks remote_status = true");
         return Err(Refusal::new(RefusalCode::NoConsent, "its configuration does not allow remote status"));
     }
     tracing::info!(target: crate::audit::TARGET, "the controller's operator reads '{what}'");

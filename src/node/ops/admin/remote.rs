@@ -34,7 +34,9 @@ pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress
     let mut changes = questions.subscribe();
     let deadline = tokio::time::Instant::now() + HOLD;
     loop {
-        let progress = step(context, &broker, question).inspect_err(|_| questions.withdraw(&broker, question.id))?;
+        let is_reached = context.control.reached().await.contains_key(&broker);
+        let progress =
+            step(context, &broker, question, is_reached).inspect_err(|_| questions.withdraw(&broker, question.id))?;
         if matches!(progress, Progress::Answered(_))
             || tokio::time::timeout_at(deadline, changes.changed()).await.is_err()
         {
@@ -43,7 +45,8 @@ pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress
     }
 }
 
-fn step(context: &Context, broker: &NodeId, question: &Remote) -> Result<Progress, Refusal> {
+/// `is_reached` is true if the mesh has a path to the broker.
+fn step(context: &Context, broker: &NodeId, question: &Remote, is_reached: bool) -> Result<Progress, Refusal> {
     let now = context.clock.now();
     let unknown = || format!("the fabric has no broker {broker}; 'glocal status --all' lists its brokers");
     let (status, rest_s) = context.controller.brokers.find(broker, now).ok_or_else(unknown)?;
@@ -57,8 +60,8 @@ fn step(context: &Context, broker: &NodeId, question: &Remote) -> Result<Progres
             bridge.wake_peer.notify_one();
         }
     }
-    // Only a neighbour can be woken.
-    progress(broker, stage, rest_s.filter(|_| bridge.is_none()), now)
+    // Only a neighbour can be woken. A broker that has lost its path stops resting by itself.
+    progress(broker, stage, rest_s.filter(|_| bridge.is_none() && is_reached), now)
 }
 
 /// Refuses to ask a broker that cannot answer.
@@ -101,7 +104,7 @@ fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Re
             rest_s / 60 + 1
         ),
         (Stage::Queued(at), None) if now >= at.plus_millis(CALL_MS) => return Err(late("it has not called", CALL_MS)),
-        (Stage::New | Stage::Queued(_), None) => format!("{broker} has not called the controller yet"),
+        (Stage::New | Stage::Queued(_), None) => format!("{broker} has not fetched the question yet"),
     };
     Ok(Progress::Waiting(reason))
 }
