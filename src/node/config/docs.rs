@@ -78,7 +78,9 @@ configuration can restrict these permissions. Only two settings can extend them,
 broker: `broker_cross_tenant_sinks` and `broker_shared_destinations`.
 
 **Unsafe settings are errors.** The broker refuses settings that would silently weaken the isolation
-of tenants, and prints the reason.
+of tenants, and prints the reason. An example is an `anonymous_tenant` that is a superuser. A
+setting that explicitly turns a check off, such as `broker_security_enabled = false`, only causes a
+warning.
 
 ## Encodings
 

@@ -500,7 +500,8 @@ pub const KEYS: &[Key] = &[
         MESSAGES_PER_S,
         Presence::Absent("the bundle's limits apply"),
         "Maximum number of messages per second that each session may publish. The setting can lower the limits in the \
-         bundle, but cannot raise them.",
+         bundle, but cannot raise them. Above the limit, the broker \
+         [refuses the message or makes the publisher wait](scheduling.md#rate-limits-for-publishers).",
     ),
     Key::new(
         "session_bytes_per_s",
