@@ -122,6 +122,15 @@ impl Subscription {
     }
 }
 
+/// Subscription that a [`Request::Subscribe`] adds or replaces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewSubscription {
+    /// Filter and options.
+    pub subscription: Subscription,
+    /// True if the client needs the retained messages that match.
+    pub needs_values: bool,
+}
+
 /// Will of a persistent session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Will {
@@ -217,29 +226,56 @@ pub struct Ended {
 pub enum Request {
     /// Begins or resumes a session. The answer is [`Event::Opened`] or [`Event::Declined`].
     Open(Attachment, Open),
-    /// Adds or replaces subscriptions, each with true if it needs the retained messages. The answer is [`Event::Subscribed`].
-    Subscribe(Attachment, Vec<(Subscription, bool)>),
-    /// Ends the subscriptions with these texts. The answer is [`Event::Subscribed`].
-    Unsubscribe(Attachment, Vec<Box<str>>),
+    /// Adds or replaces subscriptions. The answer is [`Event::Subscribed`].
+    Subscribe(Attachment, Vec<NewSubscription>),
+    /// Ends subscriptions. The answer is [`Event::Subscribed`].
+    Unsubscribe {
+        /// Period of the connection that asks.
+        attachment: Attachment,
+        /// [`Subscription::text`] of each subscription.
+        texts: Vec<Box<str>>,
+    },
     /// Reports the client's answers to deliveries.
     Acknowledge(Attachment, Vec<Acknowledgement>),
-    /// Ends the period. The session stays for this many seconds.
-    Close(Attachment, u32),
+    /// Ends a period.
+    Close {
+        /// Period that ends.
+        attachment: Attachment,
+        /// Time for which the session stays.
+        expiry_seconds: u32,
+    },
     /// Ends the session with this key, unless it has a connection.
     Discard(Arc<str>),
     /// Ends persistent sessions for an operator or an administrator. The answer is [`Notice::Ended`].
     End(Arc<End>),
     /// Deletes the void or unwanted will of a session and a connection.
-    EndWill(Arc<str>, u32),
+    EndWill {
+        /// [`Open::key`] of the session.
+        key: Arc<str>,
+        /// [`Open::connection`] of the connection.
+        connection: u32,
+    },
     /// Queues a message for its receivers, and retains it if it asks for that. The answer is [`Enqueued`]. A refusal goes to
     /// the reply subject, as that of any other request does.
     Publish(Publish),
-    /// The same for the will of the connection with this number, whose stored will ends in the same commit. The store never refuses
-    /// it: without room, it answers at once and queues the will later. A retained will without receivers here has reached all connected
-    /// subscribers as a live copy.
-    Will(Publish, u32),
-    /// Frees the packet id of a publish of a session. The answer is [`Event::Released`], if there is an attachment for it.
-    Release(Arc<str>, u16, Option<Attachment>),
+    /// The same for the will of a connection, whose stored will ends in the same commit. The store never refuses it:
+    /// without room, it answers at once and queues the will later. A retained will without receivers here has reached
+    /// all connected subscribers as a live copy.
+    Will {
+        /// Message of the will, and its receivers.
+        publish: Publish,
+        /// [`Open::connection`] of the connection.
+        connection: u32,
+    },
+    /// Frees the packet id of a publish of a session.
+    Release {
+        /// [`Open::key`] of the session.
+        key: Arc<str>,
+        /// Packet id of the publish.
+        packet_id: u16,
+        /// Receiver of the answer [`Event::Released`]. With `None`, there is no answer.
+        attachment: Option<Attachment>,
+    },
 }
 
 impl Request {
@@ -250,7 +286,7 @@ impl Request {
 
     /// Returns true if the request must stay behind earlier publishes of its session.
     pub const fn follows_publishes(&self) -> bool {
-        matches!(self, Self::Publish(_) | Self::Will(..) | Self::EndWill(..) | Self::Release(..))
+        matches!(self, Self::Publish(_) | Self::Will { .. } | Self::EndWill { .. } | Self::Release { .. })
     }
 
     /// Returns true for a publish with QoS 0.
@@ -262,11 +298,13 @@ impl Request {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Open(_, open) => open.key.len() + open.will.as_ref().map_or(0, |will| will.message.len()),
-            Self::Subscribe(_, added) => added.iter().map(|(sub, _)| 3 * sub.text.len() + size_of_val(sub)).sum(),
-            Self::Unsubscribe(_, texts) => texts.iter().map(|text| text.len() + size_of_val(text)).sum(),
+            Self::Subscribe(_, added) => {
+                added.iter().map(|new| 3 * new.subscription.text.len() + size_of::<Subscription>()).sum()
+            }
+            Self::Unsubscribe { texts, .. } => texts.iter().map(|text| text.len() + size_of_val(text)).sum(),
             Self::Acknowledge(_, list) => size_of_val(list.as_slice()),
-            Self::Publish(publish) | Self::Will(publish, _) => publish.message.len(),
-            Self::Close(..) | Self::Discard(_) | Self::End(_) | Self::EndWill(..) | Self::Release(..) => 0,
+            Self::Publish(publish) | Self::Will { publish, .. } => publish.message.len(),
+            Self::Close { .. } | Self::Discard(_) | Self::End(_) | Self::EndWill { .. } | Self::Release { .. } => 0,
         }
     }
 }
@@ -348,8 +386,15 @@ pub enum Notice {
     Interest(RawFilter, Interest),
     /// The state has changed.
     State(StoreState),
-    /// A number of messages were dropped. The class is `live` if nobody was promised them.
-    Dropped(Class, DropReason, u64),
+    /// Messages were dropped.
+    Dropped {
+        /// Class in which they count. It is `live` if nobody was promised them.
+        class: Class,
+        /// Reason for the drop.
+        reason: DropReason,
+        /// Number of messages.
+        messages: u64,
+    },
     /// A [`Request::End`] is committed.
     Ended(Arc<End>, Ended),
 }

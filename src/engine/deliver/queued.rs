@@ -166,7 +166,8 @@ impl Entering<'_> {
         let home = &self.shared.reliable.home;
         if let Some(will) = self.mqtt.filter(|mqtt| mqtt.is_will) {
             let caller = Caller::new(Arc::clone(message.sender), Arc::clone(message.tenant));
-            home.tell_sessions(self.shared, &caller, Request::Will(publish, will.connection), asked, true, now);
+            let request = Request::Will { publish, connection: will.connection };
+            home.tell_sessions(self.shared, &caller, request, asked, true, now);
             return Ok(());
         }
         home.push_for_sessions(message, Request::Publish(publish), asked, Some(self.session), now)

@@ -91,7 +91,9 @@ impl Task {
                 served.interests.answers.push((attachment, event));
             }
             (Notice::Event(attachment, event), _) => shared.tell_device(attachment, event),
-            (Notice::Dropped(class, reason, messages), _) => tenant.counters().class(class).dropped(reason, messages),
+            (Notice::Dropped { class, reason, messages }, _) => {
+                tenant.counters().class(class).dropped(reason, messages);
+            }
             (Notice::Ended(end, ended), _) => self.context.streams.endings.finish(&end, ended),
             (Notice::Loaded(all), Some(served)) => {
                 served.port.set_interests(shared, all, &mut served.interests.commands);

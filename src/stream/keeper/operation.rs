@@ -168,7 +168,7 @@ impl Operation {
 
     /// Returns true for a publish to a stream, or to the session store.
     pub(super) fn is_message(&self) -> bool {
-        self.is_publish() || matches!(self.mqtt.as_deref(), Some(Request::Publish(_) | Request::Will(..)))
+        self.is_publish() || matches!(self.mqtt.as_deref(), Some(Request::Publish(_) | Request::Will { .. }))
     }
 
     /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].

@@ -162,16 +162,18 @@ impl Sessions {
         }
         match request {
             Request::Publish(publish) => return self.publish(keeper, publish, operation),
-            Request::Will(will, connection) => return Ok(self.take_will(keeper, will, *connection, operation)),
+            Request::Will { publish, connection } => {
+                return Ok(self.take_will(keeper, publish, *connection, operation));
+            }
             Request::Open(attachment, open) => return self.open(keeper, *attachment, open),
             Request::Subscribe(attachment, added) => return Ok(self.subscribe(keeper, *attachment, added)),
-            Request::Unsubscribe(attachment, texts) => return Ok(self.unsubscribe(keeper, *attachment, texts)),
+            Request::Unsubscribe { attachment, texts } => return Ok(self.unsubscribe(keeper, *attachment, texts)),
             Request::Discard(key) => return Ok(self.discard(keeper, key)),
             Request::End(end) => return Ok(self.end_sessions(keeper, end)),
             Request::Acknowledge(attachment, list) => self.acknowledge(keeper, *attachment, list),
-            Request::Close(attachment, expiry_seconds) => self.close(keeper, *attachment, *expiry_seconds),
-            Request::EndWill(key, connection) => self.end_will(keeper, key, *connection),
-            Request::Release(key, id, attachment) => self.release(keeper, key, *id, *attachment),
+            Request::Close { attachment, expiry_seconds } => self.close(keeper, *attachment, *expiry_seconds),
+            Request::EndWill { key, connection } => self.end_will(keeper, key, *connection),
+            Request::Release { key, packet_id, attachment } => self.release(keeper, key, *packet_id, *attachment),
         }
         Ok(Progress::Done(()))
     }

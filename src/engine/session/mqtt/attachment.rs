@@ -114,7 +114,7 @@ impl Attached {
 
 impl Drop for Attached {
     fn drop(&mut self) {
-        let close = Request::Close(self.attachment, self.expiry_seconds);
+        let close = Request::Close { attachment: self.attachment, expiry_seconds: self.expiry_seconds };
         self.shared.reliable.home.tell_sessions(
             &self.shared,
             &self.caller,

@@ -2,7 +2,7 @@
 //! persistent sessions.
 
 use glocal_core::limits::MQTT_FILTERS_MAX;
-use glocal_core::mqtt::stored::{Request, StoreState, Subscription};
+use glocal_core::mqtt::stored::{NewSubscription, Request, StoreState, Subscription};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Options;
 use glocal_wire::mqtt::names::map_filter;
@@ -41,11 +41,12 @@ impl State {
         let request = if answer.is_subscribe {
             let added = answer.added.iter().filter(|(sid, (_, text))| self.subscriptions.get(text) == Some(sid));
             let stored = |(sid, (_, text)): (&u32, &(usize, Box<str>))| {
-                Some((self.stored_subscription(text, *sid)?, has_store && answer.jobs.contains_key(sid)))
+                let subscription = self.stored_subscription(text, *sid)?;
+                Some(NewSubscription { subscription, needs_values: has_store && answer.jobs.contains_key(sid) })
             };
             Request::Subscribe(attached.attachment, added.filter_map(stored).collect())
         } else {
-            Request::Unsubscribe(attached.attachment, answer.removed.clone())
+            Request::Unsubscribe { attachment: attached.attachment, texts: answer.removed.clone() }
         };
         if let Some(answer) = &mut self.deferred {
             answer.has_values = has_store;
@@ -60,8 +61,7 @@ impl State {
         let known = self.subscriptions.iter().filter(|(_, sid)| !is_current(*sid));
         let known = known.filter_map(|(text, sid)| self.stored_subscription(text, *sid));
         let known: Vec<_> = known
-            .map(|sub| (needs_values && sub.retain_handling() != 2, sub))
-            .map(|(needs, sub)| (sub, needs))
+            .map(|sub| NewSubscription { needs_values: needs_values && sub.retain_handling() != 2, subscription: sub })
             .collect();
         if !known.is_empty() {
             self.change_stored(Request::Subscribe(attachment, known), now);

@@ -330,7 +330,7 @@ impl State {
     pub(super) fn release_stored(&mut self, id: u16, now: Time) -> bool {
         let key = self.key();
         let Some(attached) = self.store.attached.as_mut().filter(|_| self.store.is_persistent) else { return false };
-        attached.ask(Request::Release(key, id, Some(attached.attachment)), now);
+        attached.ask(Request::Release { key, packet_id: id, attachment: Some(attached.attachment) }, now);
         attached.releases += 1;
         true
     }
@@ -339,7 +339,7 @@ impl State {
     pub(super) fn report_to_store(&mut self, now: Time) {
         for id in self.answers.take_freed() {
             if self.store.is_persistent {
-                self.tell_store(Request::Release(self.key(), id, None), now);
+                self.tell_store(Request::Release { key: self.key(), packet_id: id, attachment: None }, now);
             }
         }
         let acknowledgements = self.outbox.take_acknowledgements();
@@ -377,7 +377,7 @@ impl State {
     /// Deletes the store's copy of a will that is void, or that no stored session wants.
     pub(super) fn end_stored_will(&mut self, now: Time) {
         if self.will.is_none() && std::mem::take(&mut self.store.has_will) {
-            self.tell_store(Request::EndWill(self.key(), self.store.connection), now);
+            self.tell_store(Request::EndWill { key: self.key(), connection: self.store.connection }, now);
         }
     }
 

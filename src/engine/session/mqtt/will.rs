@@ -133,7 +133,7 @@ impl State {
             sent_at: now,
             follows_since: None,
         };
-        self.tell_store(Request::Will(publish, self.store.connection), now);
+        self.tell_store(Request::Will { publish, connection: self.store.connection }, now);
         self.store.has_will = false;
     }
 }

@@ -6,7 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, Event, Open, OpenId, Publish, Request, Subscription, Takers, packet_id,
+    Acknowledgement, Attachment, Delivery, Event, NewSubscription, Open, OpenId, Publish, Request, Subscription,
+    Takers, packet_id,
 };
 
 use super::stores::{Stores, TENANT};
@@ -73,7 +74,10 @@ impl Trial {
             let options = u8::try_from(number % 3).unwrap();
             let subscription = Subscription { text: "orders/+".into(), filters, options, id: 0, wants_sender: false };
             let attachment = trial.devices[number].attachment.unwrap();
-            trial.request(number, Request::Subscribe(attachment, vec![(subscription, false)]));
+            trial.request(
+                number,
+                Request::Subscribe(attachment, vec![NewSubscription { subscription, needs_values: false }]),
+            );
         }
         trial.pass(5000);
         trial
@@ -121,7 +125,7 @@ impl Trial {
         device.is_open = false;
         device.orders.iter_mut().for_each(|order| order.sent = None);
         if let Some(attachment) = device.attachment.take() {
-            self.request(number, Request::Close(attachment, 86_400));
+            self.request(number, Request::Close { attachment, expiry_seconds: 86_400 });
         }
     }
 
@@ -163,7 +167,7 @@ impl Trial {
                 sent_at: now,
                 follows_since,
             };
-            let release = Request::Release(Arc::clone(&device.key), id, attachment);
+            let release = Request::Release { key: Arc::clone(&device.key), packet_id: id, attachment };
             let token = self.request(number, if is_received { release } else { Request::Publish(publish) });
             self.devices[number].orders[position].sent = Some((token, now));
         }
@@ -233,7 +237,9 @@ impl Trial {
                 for notice in std::mem::take(&mut self.stores.worlds[store].notices) {
                     match notice {
                         Notice::Event(attachment, event) => self.on_event(attachment, event),
-                        Notice::Dropped(_, reason, count) => panic!("{count} messages are dropped as {reason:?}"),
+                        Notice::Dropped { reason, messages: count, .. } => {
+                            panic!("{count} messages are dropped as {reason:?}");
+                        }
                         Notice::Loaded(_) | Notice::Interest(..) | Notice::State(_) | Notice::Ended(..) => {}
                     }
                 }

@@ -227,10 +227,12 @@ impl Keeper {
 
     pub(super) fn count_dropped_in(&mut self, class: Class, reason: DropReason, messages: u64) {
         match self.output.heartbeats.last_mut().map(|last| &mut last.target) {
-            Some(Target::Broker(Notice::Dropped(of, last, count))) if (*of, *last) == (class, reason) => {
+            Some(Target::Broker(Notice::Dropped { class: of, reason: last, messages: count }))
+                if (*of, *last) == (class, reason) =>
+            {
                 *count += messages;
             }
-            _ if messages > 0 => self.notify_now(Notice::Dropped(class, reason, messages)),
+            _ if messages > 0 => self.notify_now(Notice::Dropped { class, reason, messages }),
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
 //! Applies MQTT's `SUBSCRIBE` and `UNSUBSCRIBE` to sessions in the store. It passes the changed filters on to the tenant's other
 //! stores and to the broker's routing table.
 
-use glocal_core::mqtt::stored::{Attachment, Event, Notice, Subscription};
+use glocal_core::mqtt::stored::{Attachment, Event, NewSubscription, Notice, Subscription};
 use glocal_core::name::RawFilter;
 
 use super::entry::{Item, Want, WantChange};
@@ -17,11 +17,11 @@ impl Sessions {
         &mut self,
         keeper: &mut Keeper,
         attachment: Attachment,
-        added: &[(Subscription, bool)],
+        added: &[NewSubscription],
     ) -> Progress {
         let Some(&number) = self.attached.get(&attachment) else { return Progress::Done(()) };
         let (part, progress) = self.next_part(keeper, added);
-        for (subscription, needs_values) in part {
+        for NewSubscription { subscription, needs_values } in part {
             let id = keeper.catalog.hash(&*subscription.text).low;
             let Some(client) = self.clients.get(&number) else { continue };
             let account = client.account;
@@ -41,7 +41,7 @@ impl Sessions {
         if progress == Progress::Done(())
             && let Some(client) = self.clients.get(&number)
         {
-            let texts = added.iter().map(|(subscription, _)| &subscription.text);
+            let texts = added.iter().map(|new| &new.subscription.text);
             let refused = texts.filter(|text| !client.subscriptions.contains_key(&keeper.catalog.hash(&***text).low));
             let refused = refused.cloned().collect();
             self.answer_client(keeper, number, Event::Subscribed(refused));

@@ -7,8 +7,8 @@ use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, End, Ended, Enqueued, Event, Notice, Open, OpenId, Publish, Request,
-    Subscription, Takers, Will, packet_id,
+    Acknowledgement, Attachment, Delivery, End, Ended, Enqueued, Event, NewSubscription, Notice, Open, OpenId, Publish,
+    Request, Subscription, Takers, Will, packet_id,
 };
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::name::Class;
@@ -228,19 +228,22 @@ impl Devices {
     pub(super) fn disconnect(&mut self, number: usize) {
         let Some(attachment) = self.all[number].attachment else { return };
         self.all[number].lose_connection();
-        self.request(number, Request::Close(attachment, self.all[number].expiry_seconds));
+        self.request(number, Request::Close { attachment, expiry_seconds: self.all[number].expiry_seconds });
     }
 
     pub(super) fn subscribe(&mut self, number: usize, filter: &str, qos: u8) {
         let Some(attachment) = self.all[number].attachment else { return };
         let filters = [RawFilter::parse(filter.as_bytes()).unwrap()].into();
         let subscription = Subscription { text: filter.into(), filters, options: qos, id: 0, wants_sender: false };
-        self.request(number, Request::Subscribe(attachment, vec![(subscription, true)]));
+        self.request(
+            number,
+            Request::Subscribe(attachment, vec![NewSubscription { subscription, needs_values: true }]),
+        );
     }
 
     pub(super) fn unsubscribe(&mut self, number: usize, filter: &str) {
         let Some(attachment) = self.all[number].attachment else { return };
-        self.request(number, Request::Unsubscribe(attachment, vec![filter.into()]));
+        self.request(number, Request::Unsubscribe { attachment, texts: vec![filter.into()] });
     }
 
     /// Returns the answer of the store, or null if there is none yet.
@@ -288,7 +291,7 @@ impl Devices {
     pub(super) fn release(&mut self, number: usize) {
         let Device { attachment, unreleased, .. } = self.all[number];
         if let Some(id) = unreleased {
-            self.request(number, Request::Release(self.all[number].key(), id, attachment));
+            self.request(number, Request::Release { key: self.all[number].key(), packet_id: id, attachment });
         }
     }
 
@@ -323,7 +326,9 @@ impl Devices {
                     let device = self.all.iter_mut().find(|device| device.attachment == Some(attachment));
                     device.into_iter().for_each(|device| device.take(event.clone()));
                 }
-                Target::Broker(Notice::Dropped(class, reason, count)) => self.dropped.push((class, reason, count)),
+                Target::Broker(Notice::Dropped { class, reason, messages }) => {
+                    self.dropped.push((class, reason, messages));
+                }
                 Target::Broker(Notice::Ended(_, ended)) => self.ended = Some(ended),
                 Target::Publisher(_, Enqueued { unretained: None }) => self.answer = Some(json!({ "queued": true })),
                 Target::Publisher(_, Enqueued { unretained: Some(error) }) => {

@@ -1,7 +1,7 @@
 //! Filters whose subscribers have left never keep a present one out of a store.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::mqtt::stored::{Attachment, Request, Subscription};
+use glocal_core::mqtt::stored::{Attachment, NewSubscription, Request, Subscription};
 
 use super::devices::Devices;
 use super::shares::small_stores;
@@ -28,14 +28,15 @@ impl Devices {
         let subscription = |index| {
             let text = format!("replies.{number}.{index}");
             let filters = [RawFilter::parse(text.as_bytes()).unwrap()].into();
-            (Subscription { text: text.into(), filters, options: 1, id: 0, wants_sender: false }, false)
+            let subscription = Subscription { text: text.into(), filters, options: 1, id: 0, wants_sender: false };
+            NewSubscription { subscription, needs_values: false }
         };
         self.request(number, Request::Subscribe(self.attachment(number), (0..count).map(subscription).collect()));
     }
 
     /// Ends a clean session. The next request comes before the store's background work.
     fn leave_in_one_step(&mut self, number: usize) {
-        let request = Request::Close(self.attachment(number), 0);
+        let request = Request::Close { attachment: self.attachment(number), expiry_seconds: 0 };
         let operation = Operation {
             subject: request.subject().into(),
             headers: Bytes::new(),

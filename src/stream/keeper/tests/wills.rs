@@ -75,7 +75,7 @@ impl Devices {
     fn will(&self, connection: Connection, takers: Takers) -> Request {
         let writer = Some(self.writer(connection));
         let will = Message { writer, is_will: true, name: TOPIC, payload: b"offline", ..Message::default() };
-        Request::Will(self.packet(connection, will, takers), connection.number)
+        Request::Will { publish: self.packet(connection, will, takers), connection: connection.number }
     }
 
     fn lose(&mut self, connection: Connection) {
@@ -271,7 +271,10 @@ fn owed_wills_keep_their_limit_and_a_revoked_client_has_none() {
     devices.keeper(HOME).is_full = true;
     for number in 0..10 {
         let will = Message { is_will: true, name: "status.large", payload: &[b'x'; 10_000], ..Message::default() };
-        devices.request(press.device, Request::Will(devices.packet(press, will, Takers::All), number));
+        devices.request(
+            press.device,
+            Request::Will { publish: devices.packet(press, will, Takers::All), connection: number },
+        );
     }
     assert_eq!(devices.dropped(DropReason::Memory), 6, "one agent gets half of the room at most");
     devices.checks.revoked.lock().unwrap().insert("press");

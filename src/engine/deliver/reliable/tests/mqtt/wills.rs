@@ -51,7 +51,8 @@ impl Line {
     /// Returns the requests about wills that the session store of region-a has got.
     fn wills(&self) -> Vec<requests::Request> {
         let all = self.requests_at(A).into_iter().filter_map(|request| request.mqtt.as_deref().cloned());
-        all.filter(|request| matches!(request, requests::Request::Will(..) | requests::Request::EndWill(..))).collect()
+        all.filter(|request| matches!(request, requests::Request::Will { .. } | requests::Request::EndWill { .. }))
+            .collect()
     }
 }
 
@@ -148,7 +149,9 @@ fn a_store_gets_the_will_in_each_of_its_states() {
         line.nodes[A].tenant("tenantA").set_session_store(state);
         line.stall(700, &mut []);
         press.part(&mut line.nodes[A], DisconnectKind::Lost);
-        let [requests::Request::Will(will, connection)] = &line.wills()[..] else { panic!("{state:?} {flags}") };
+        let [requests::Request::Will { publish: will, connection }] = &line.wills()[..] else {
+            panic!("{state:?} {flags}")
+        };
         let age_ms = QueuedMessage::decode(&will.message).unwrap().writer.map(|writer| writer.age_ms);
         assert_eq!((will.here, *connection, age_ms), (wanted, open.connection, (flags == RETAINED).then_some(700)));
         line.carry();
@@ -171,7 +174,9 @@ fn a_store_gets_a_will_that_a_full_subscriber_has_kept_from_being_published() {
     press.part(&mut line.nodes[A], DisconnectKind::Lost);
     assert_eq!(line.wills(), []);
     line.stall(RELIABLE_WAIT_MS_MAX, &mut [&mut press]);
-    assert!(matches!(&line.wills()[..], [requests::Request::Will(will, _)] if will.elsewhere == Takers::All));
+    assert!(
+        matches!(&line.wills()[..], [requests::Request::Will { publish: will, .. }] if will.elsewhere == Takers::All)
+    );
 }
 
 #[test]
