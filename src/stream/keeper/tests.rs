@@ -27,6 +27,7 @@ mod batches;
 mod buckets;
 mod changes;
 mod confined;
+mod consumer_responses;
 mod copier;
 mod costs;
 mod counters;
