@@ -52,7 +52,7 @@ use glocal_core::mqtt::{RETAINED_PREFIX, ruled_name};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
-pub(super) use self::claims::{Claim, check_direct_mirror};
+pub(super) use self::claims::{Claim, ClaimCheck, check_direct_mirror};
 pub(super) use self::own::listed_for;
 pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
 pub(super) use self::quarantine::QuarantineTurn;

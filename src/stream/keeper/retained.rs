@@ -107,7 +107,7 @@ impl Keeper {
         };
         let job = self.job();
         job.turn_to(Owner::Stream(stream));
-        let mut page = match job.retained.take().filter(|page| page.stream == stream) {
+        let mut page = match job.take_state::<Collected>().filter(|page| page.stream == stream) {
             Some(page) => page,
             None => done!(self.begin_page(stream, request.unread, &filters, &*operation.rights)?),
         };
@@ -118,7 +118,7 @@ impl Keeper {
             self.cache.cost += page.messages.len() as u64;
             self.answer(operation, Page { unread: page.unread, messages: &page.messages }.encode().into());
         } else {
-            self.job().retained = Some(page);
+            self.job().put_state(page);
         }
         result
     }

@@ -74,11 +74,14 @@ use filters::Filters;
 use maintenance::Maintenance;
 use peers::Peer;
 pub(super) use peers::is_peer_request;
+pub(super) use publish::AcceptedPublish;
 use queues::Queues;
 pub use report::{HolderReport, Receiver, SessionReport, SessionsReport};
 use scan::{OwedValues, Scans};
+pub(super) use subscriptions::SubscriptionChange;
 pub(super) use transit::Transits;
 use trim::Trimming;
+pub(super) use wills::AcceptedWill;
 
 /// Number of a session, which is also that of its queue.
 type Number = u32;

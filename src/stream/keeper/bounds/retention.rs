@@ -27,6 +27,15 @@ pub(in crate::keeper) struct Deletion {
     pub(in crate::keeper) keep: u64,
 }
 
+/// Progress of a purge.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Purge {
+    /// Sequence at which the search for the next message begins. It is 0 until the deletions begin.
+    next_seq: u64,
+    /// Number of deleted messages.
+    purged: u64,
+}
+
 impl Keeper {
     /// Makes one step of a stream's work. When all is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_stream(
@@ -270,31 +279,31 @@ impl Keeper {
             // One step is enough if no row of a subject must change, and if no message has arrived since the request began.
             (0, 0) if filters.is_empty() && state.subjects == 0 && state.last == last => {
                 self.remove_all(stream)?;
-                return Ok(Progress::Done(self.job().done as u64 + state.messages));
+                return Ok(Progress::Done(self.job().state::<Purge>().purged + state.messages));
             }
             (0, 0) => {}
             (seq, 0) => last = last.min(seq - 1),
             // The deletions have begun, so the scope ends before the kept messages.
-            (0, _) if self.job().cursor > 0 => {}
+            (0, _) if self.job().state::<Purge>().next_seq > 0 => {}
             (0, keep) => {
                 last = done!(self.last_not_kept(stream, &filters, last, keep)?);
                 let job = self.job();
                 job.scope = Some(Scope { stream, last });
                 job.count = None;
-                job.cursor = 1;
+                job.state::<Purge>().next_seq = 1;
             }
             _ => return Err(ApiError::bad_request().into()),
         }
 
         let walk = Walk::new(self.spans(stream)?, &filters, last);
-        let job = self.job.get_or_insert_default();
-        let Some(entry) = done!(walk.find(&mut self.cache, &mut job.cursor)?) else {
-            return Ok(Progress::Done(job.done as u64));
+        let purge = self.job.get_or_insert_default().state::<Purge>();
+        let Some(entry) = done!(walk.find(&mut self.cache, &mut purge.next_seq)?) else {
+            return Ok(Progress::Done(purge.purged));
         };
-        if self.remove(stream, entry.seq)? {
-            self.job().done += 1;
-        }
-        self.job().cursor = entry.seq + 1;
+        let is_removed = self.remove(stream, entry.seq)?;
+        let purge = self.job().state::<Purge>();
+        purge.purged += u64::from(is_removed);
+        purge.next_seq = entry.seq + 1;
         Ok(Progress::More)
     }
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::ledger::{AccountId, Resource};
 use crate::keeper::copies::source::SOURCE_BYTES;
+use crate::keeper::publishing::atomic::Commit;
 use crate::keeper::requests::answers::{Page, merged};
 use crate::keeper::state::catalog::{Stream, config_bytes};
 use crate::keeper::{ConsumerId, Keeper, Operation, Owner, Progress, Quota, StepError, StreamId, done};
@@ -25,6 +26,12 @@ const PULL_BYTES: u64 = 512;
 const WINDOW_BYTES: u64 = 64;
 /// Number of streams and consumers on a page of metrics.
 const METRICS_PAGE: usize = 256;
+
+/// Progress of a request for metrics.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct MetricsPage {
+    items: Vec<Value>,
+}
 
 /// Usage of some tenants together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -142,7 +149,7 @@ impl Keeper {
 
     /// Returns the memory of the atomic batches that are open or being checked.
     pub(crate) fn atomic_bytes(&self) -> u64 {
-        let committing = self.job.as_ref().and_then(|job| job.commit.as_ref());
+        let committing = self.job.as_ref().and_then(|job| job.find_state::<Box<Commit>>());
         self.atomic_batches.bytes() + committing.map_or(0, |commit| commit.bytes())
     }
 
@@ -235,7 +242,7 @@ impl Keeper {
     /// Returns one page of figures: each stream, followed by its consumers. Each item takes one step or more.
     pub(in crate::keeper) fn metrics(&mut self, offset: usize) -> Result<Progress<Value>, StepError> {
         self.job().may_step_aside = true;
-        let listed = self.job().items.len();
+        let listed = self.job().state::<MetricsPage>().items.len();
         let total = self.catalog.stream_count() + self.catalog.consumers.len();
         let index = offset.min(total) + listed;
         let next = if listed < METRICS_PAGE { self.listed_owners().nth(index) } else { None };
@@ -245,12 +252,15 @@ impl Keeper {
             Some(Owner::Stream(id)) => self.stream_figures(id)?,
             Some(Owner::Consumer(id)) => done!(self.consumer_figures(id)?),
             _ => {
-                let items = std::mem::take(&mut self.job().items);
+                let items = std::mem::take(&mut self.job().state::<MetricsPage>().items);
                 let page = Page { total, offset, limit: METRICS_PAGE };
                 return Ok(Progress::Done(self.page("metrics", page, items.into_iter())));
             }
         };
-        self.job().push(item);
+        let job = self.job();
+        job.state::<MetricsPage>().items.push(item);
+        // The next item has searches of its own.
+        job.forget_searches();
         Ok(Progress::More)
     }
 

@@ -18,7 +18,7 @@ use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::requests::advisory::Event;
 use crate::keeper::state::catalog::Catalog;
 use crate::keeper::{
-    Address, Answer, ConsumerId, Deadline, Finished, Operation, Owner, Progress, Sites, StepError, done,
+    Address, Answer, ConsumerId, Deadline, Finished, Job, Operation, Owner, Progress, Sites, StepError, done,
 };
 use crate::limits::ROW_CACHE_MS;
 use crate::rows::{Open, Phase};
@@ -50,6 +50,13 @@ pub(in crate::keeper) struct Delivery {
     pub(in crate::keeper) number: u64,
     /// State of the message, if this is its latest delivery.
     pub(in crate::keeper) latest: Option<Open>,
+}
+
+/// Progress of an acknowledgement that also finishes the lower sequences.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct AckAll {
+    /// Lowest sequence that may still be covered.
+    from_seq: u64,
 }
 
 #[derive(Default, Deserialize)]
@@ -238,7 +245,7 @@ impl Consumers<'_> {
     /// Finishes a message if it is open. With the policy `all`, each lower sequence takes one step before that.
     fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<Progress, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
-        let cursor = self.job_cursor();
+        let cursor = self.begun_job().and_then(Job::find_state::<AckAll>).map_or(0, |all| all.from_seq);
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer(id)?;
         if consumer.row.config.ack_policy == AckPolicy::All {
@@ -249,7 +256,7 @@ impl Consumers<'_> {
                 let is_covered = if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
                 if is_covered {
                     self.count_done(id, lower, open.delivery)?;
-                    self.job().cursor = lower;
+                    self.job().state::<AckAll>().from_seq = lower;
                     return Ok(Progress::More);
                 }
             }

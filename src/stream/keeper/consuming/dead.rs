@@ -15,6 +15,17 @@ use crate::keeper::{ConsumerId, Operation, Progress, Rights, StepError, StreamId
 use crate::limits::DEAD_LETTER_RESERVE_BYTES;
 use crate::rows::{Entry, Open, Phase};
 
+/// Progress of a redrive of dead messages or dead letters.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Redrive {
+    /// Number of messages that were redriven.
+    redriven: usize,
+    /// Sequence of the next letter.
+    next_seq: u64,
+    /// First refusal of a letter, after which the others are still tried.
+    refusal: Option<ApiError>,
+}
+
 impl Consumers<'_> {
     /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
     pub(super) fn give_up(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
@@ -74,11 +85,13 @@ impl Consumers<'_> {
     pub(in crate::keeper) fn redrive_dead(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let first = consumer.phases.dead.first().and_then(|seq| consumer.open().get_key_value(seq));
-        let Some((&seq, dead)) = first else { return Ok(Progress::Done(json!({ "redriven": self.job().done }))) };
+        let Some((&seq, dead)) = first else {
+            return Ok(Progress::Done(json!({ "redriven": self.redrive().redriven })));
+        };
         let revived = consumer.undelivered(dead.order);
         self.set_open(id, seq, Some(revived))?;
         self.catalog_mut().consumer_mut(id)?.replay_to(seq);
-        self.job().done += 1;
+        self.redrive().redriven += 1;
         Ok(Progress::More)
     }
 
@@ -92,7 +105,7 @@ impl Consumers<'_> {
     ) -> Result<Progress<Value>, StepError> {
         // Letters that fail again during the redrive lie beyond its scope, so it ends.
         let Scope { stream, last } = self.scope(name)?;
-        let cursor = self.job().cursor;
+        let cursor = self.redrive().next_seq;
         self.job().may_step_aside = true;
         if self.catalog().stream(stream)?.row.config.deny_delete {
             return Err(ApiError::cannot_delete().into());
@@ -104,10 +117,10 @@ impl Consumers<'_> {
 
         match self.redrive_letter(stream, seq, &*operation.rights) {
             Ok(progress) => done!(progress),
-            Err(StepError::Refused(error)) => _ = self.job().refusal.get_or_insert(error),
+            Err(StepError::Refused(error)) => _ = self.redrive().refusal.get_or_insert(error),
             Err(missing) => return Err(missing),
         }
-        self.job().cursor = seq + 1;
+        self.redrive().next_seq = seq + 1;
         Ok(Progress::More)
     }
 
@@ -128,19 +141,23 @@ impl Consumers<'_> {
         self.append(&admission, Entry::default())?;
         self.note_moved(target);
         self.remove(stream, seq)?;
-        self.job().done += 1;
+        self.redrive().redriven += 1;
         Ok(Progress::Done(()))
     }
 
     fn end_redrive(&mut self) -> Result<Value, StepError> {
-        let job = self.job();
-        match job.refusal.take() {
-            None => Ok(json!({ "redriven": job.done })),
-            Some(error) if job.done == 0 => Err(error.into()),
+        let redrive = self.redrive();
+        match redrive.refusal.take() {
+            None => Ok(json!({ "redriven": redrive.redriven })),
+            Some(error) if redrive.redriven == 0 => Err(error.into()),
             Some(error) => {
-                let description = format!("{} (other letters were redriven: {})", error.description, job.done);
+                let description = format!("{} (other letters were redriven: {})", error.description, redrive.redriven);
                 Err(ApiError { description, ..error }.into())
             }
         }
+    }
+
+    fn redrive(&mut self) -> &mut Redrive {
+        self.job().state()
     }
 }

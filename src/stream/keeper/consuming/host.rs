@@ -160,9 +160,9 @@ impl Consumers<'_> {
         }
     }
 
-    /// Returns the position of the current operation, without marking it as begun.
-    pub(super) fn job_cursor(&self) -> u64 {
-        self.keeper.job.as_ref().map_or(0, |job| job.cursor)
+    /// Returns the job of the current operation if it has one, without marking the operation as begun.
+    pub(super) fn begun_job(&self) -> Option<&Job> {
+        self.keeper.job.as_deref()
     }
 
     pub(super) const fn count_refused_request(&mut self) {

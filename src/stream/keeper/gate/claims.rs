@@ -40,6 +40,13 @@ pub(in crate::keeper) enum Claim {
     Decided(Result<(), ApiError>),
 }
 
+/// Progress of the home's check of a site's claim.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct ClaimCheck {
+    /// Number of subjects that have passed.
+    passed: usize,
+}
+
 impl Keeper {
     /// Checks that an agent may give the stream `name` these subjects, which it does not have yet.
     pub(in crate::keeper) fn check_claim(
@@ -95,13 +102,13 @@ impl Keeper {
         let known: Vec<_> = known.iter().collect();
         let job = self.job.get_or_insert_default();
         job.claim = Claim::Unanswered;
-        if done!(job.overlap(subjects, &known, &mut self.cache)) {
+        if done!(job.comparison.overlap(subjects, &known, &mut self.cache)) {
             let reason = "permission denied: the subjects overlap a stream of the home, and only the home can tell if the \
                           client may update that stream; try again when the home answers, or as a client that may update all streams";
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
         job.claim = Claim::Decided(Ok(()));
-        job.done = 0;
+        job.comparison.compared = 0;
         Ok(Progress::Done(()))
     }
 
@@ -132,7 +139,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress, StepError> {
         let agent = operation.rights.of_agent(&claim.creator).ok_or_else(ApiError::not_permitted)?;
-        let index = self.job().done;
+        let index = self.job().state::<ClaimCheck>().passed;
         let Some(text) = claim.filters.get(index) else {
             self.answer(operation, GRANTED.into());
             return Ok(Progress::Done(()));
@@ -148,7 +155,7 @@ impl Keeper {
                 return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
             }
         }
-        self.job().done += 1;
+        self.job().state::<ClaimCheck>().passed += 1;
         Ok(Progress::More)
     }
 }

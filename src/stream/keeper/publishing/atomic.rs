@@ -209,7 +209,7 @@ impl Keeper {
         directives: &Directives<'_>,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        let mut commit = match self.job.as_mut().and_then(|job| job.commit.take()) {
+        let mut commit = match self.job.as_mut().and_then(|job| job.take_state::<Box<Commit>>()) {
             Some(commit) => commit,
             None => match self.stage(stream, id, directives, operation)? {
                 Some(batch) => Box::new(Commit::new(batch)),
@@ -221,7 +221,7 @@ impl Keeper {
         if matches!(result, Err(StepError::Refused(_))) && operation.reply.is_none() {
             self.lost.refused += commit.batch.messages.len() as u64 - 1;
         }
-        self.job().commit = Some(commit);
+        self.job().put_state(commit);
         result
     }
 

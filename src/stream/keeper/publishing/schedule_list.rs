@@ -24,6 +24,16 @@ struct Request {
     filter: String,
 }
 
+/// Progress of a request for schedules.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct SchedulePage {
+    /// Number of messages that were read. Not all of them are schedules.
+    read: usize,
+    items: Vec<Value>,
+    /// Size of the items as JSON.
+    bytes: u64,
+}
+
 impl Keeper {
     /// Returns one page, and under `next_seq` the start of the next one. Each step after the search reads one message.
     pub(in crate::keeper) fn list_schedules(
@@ -40,7 +50,7 @@ impl Keeper {
         }
         let job = self.job();
         job.may_step_aside = true;
-        let index = job.done;
+        let index = job.state::<SchedulePage>().read;
 
         let from = request.seq.min(self.state(stream)?.last + 1);
         // `found` is the start of the next page. Messages with a time to live are due at some time, too.
@@ -59,17 +69,16 @@ impl Keeper {
         if let Some(&seq) = search.sequences.get(index) {
             let item = self.describe_schedule(stream, seq, &*operation.rights)?;
             let room_bytes = self.page_bytes() as u64;
-            let job = self.job();
-            // The cursor counts the bytes of the page.
-            job.cursor += item.as_ref().map_or(0, |item| item.to_string().len() as u64);
-            if job.cursor <= room_bytes || job.items.is_empty() {
-                job.items.extend(item);
-                job.done += 1;
+            let page = self.job().state::<SchedulePage>();
+            page.bytes += item.as_ref().map_or(0, |item| item.to_string().len() as u64);
+            if page.bytes <= room_bytes || page.items.is_empty() {
+                page.items.extend(item);
+                page.read += 1;
                 return Ok(Progress::More);
             }
             next_seq = Some(seq);
         }
-        let schedules = std::mem::take(&mut self.job().items);
+        let schedules = std::mem::take(&mut self.job().state::<SchedulePage>().items);
         Ok(Progress::Done(merged(json!({ "schedules": schedules }), json!({ "next_seq": next_seq }))))
     }
 

@@ -76,7 +76,7 @@ impl Keeper {
         let job = self.job();
         job.turn_to(Owner::Stream(stream));
         job.may_step_aside = true;
-        let mut batch = match job.batch.take() {
+        let mut batch = match job.take_state::<BatchGet>() {
             Some(batch) => batch,
             None => done!(self.begin_batch(stream, which, &*operation.rights)?),
         };
@@ -93,7 +93,7 @@ impl Keeper {
                 self.output.answers.push(Answer::status(to, status).unordered());
             }
             Ok(Progress::More) | Err(_) => {
-                self.job().batch = Some(batch);
+                self.job().put_state(batch);
                 return result.map(|_| Progress::More);
             }
         }

@@ -253,18 +253,21 @@ impl Keeper {
         if self.site().is_some() {
             return Err(malformed("only the home takes it").into());
         }
-        if self.job().changes.is_none() {
+        if self.job().find_state::<Box<ChangeSet>>().is_none() {
             self.cache.cost += operation.payload.len() as u64;
-            self.job().changes = Some(Box::new(ChangeSet::read(operation)?));
+            let set = Box::new(ChangeSet::read(operation)?);
+            self.job().put_state(set);
         }
         Ok(self.continue_changes()?.map(ChangeSet::answer))
     }
 
     /// Makes one step of the set in the job. Returns the set when it has ended.
     pub(in crate::keeper) fn continue_changes(&mut self) -> Result<Progress<&ChangeSet>, StepError> {
-        let mut set = self.job().changes.take().ok_or_else(ApiError::bad_request)?;
+        let mut set = self.job().take_state::<Box<ChangeSet>>().ok_or_else(ApiError::bad_request)?;
         let result = self.do_next_task(&mut set);
-        let set = self.job().changes.insert(set);
+        let job = self.job();
+        job.put_state(set);
+        let set = job.find_state::<Box<ChangeSet>>().ok_or_else(ApiError::bad_request)?;
         Ok(result?.map(|()| &**set))
     }
 

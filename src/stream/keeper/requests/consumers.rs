@@ -306,13 +306,10 @@ impl Keeper {
         }
         let taken: Vec<_> = others.into_iter().flatten().collect();
         let has_unfiltered = taken.len() < count;
-        let job = self.job.get_or_insert_default();
+        let comparison = &mut self.job.get_or_insert_default().comparison;
         // Another consumer may have got filters while this request was aside. Then the comparison begins again.
-        if job.consumer_changes != self.catalog.consumer_changes {
-            job.consumer_changes = self.catalog.consumer_changes;
-            job.done = 0;
-        }
-        if has_unfiltered || done!(job.overlap(filters, &taken, &mut self.cache)) {
+        comparison.restart_if_changed(self.catalog.consumer_changes);
+        if has_unfiltered || done!(comparison.overlap(filters, &taken, &mut self.cache)) {
             return Err(ApiError::queue_filter_not_unique().into());
         }
         Ok(Progress::Done(()))

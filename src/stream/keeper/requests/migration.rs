@@ -28,6 +28,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 pub(in crate::keeper) use self::batches::Unpacking;
+pub(in crate::keeper) use self::places::Reopening;
 use self::places::{Position, Unfinished};
 use super::advisory::Action;
 use super::answers::merged;

@@ -38,6 +38,13 @@ const CLOSED_NAMES_LISTED: usize = 64;
 /// Number of messages of each subject.
 type SubjectCounts = BTreeMap<Arc<str>, u64>;
 
+/// Progress of a request for the information about a stream.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct StreamDescription {
+    /// True if the answer counts the subjects.
+    counts_subjects: bool,
+}
+
 impl Keeper {
     pub(in crate::keeper) fn create_stream(
         &mut self,
@@ -314,13 +321,10 @@ impl Keeper {
         if others.len() + filters.len() > max {
             return Err(ApiError::stream_config(format!("all streams together have at most {max} subjects")).into());
         }
-        let job = self.job.get_or_insert_default();
+        let comparison = &mut self.job.get_or_insert_default().comparison;
         // Another stream may have got subjects while this request was aside. Then the comparison begins again.
-        if job.stream_changes != self.catalog.stream_changes {
-            job.stream_changes = self.catalog.stream_changes;
-            job.done = 0;
-        }
-        if done!(job.overlap(filters, &others, &mut self.cache)) {
+        comparison.restart_if_changed(self.catalog.stream_changes);
+        if done!(comparison.overlap(filters, &others, &mut self.cache)) {
             return Err(ApiError::subjects_overlap().into());
         }
         Ok(Progress::Done(()))
@@ -390,9 +394,10 @@ impl Keeper {
         job.may_step_aside = true;
         // Each step must make the same searches, so this is decided once, however the stream grows.
         if job.turn_to(Owner::Stream(stream_id)) {
-            job.counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
+            let counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
+            job.put_state(StreamDescription { counts_subjects });
         }
-        let is_counted = job.counts_subjects;
+        let is_counted = job.state::<StreamDescription>().counts_subjects;
         let deleted = if query.deleted_details { done!(self.deleted(stream_id)?) } else { Vec::new() };
         let count = if is_counted { done!(self.count_subjects(stream_id, &[])?).map_or(0, BTreeMap::len) } else { 0 };
 

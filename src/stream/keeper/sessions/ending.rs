@@ -20,11 +20,12 @@ impl Sessions {
     /// Visits the next session of the request. After the last one, it tells the broker, which waits for the commit.
     pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Progress {
         let first = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
-        let from = keeper.job().ending.passed.as_deref().map_or(Bound::Included(first.as_str()), Bound::Excluded);
+        let passed = keeper.job().state::<Ending>().passed.as_deref();
+        let from = passed.map_or(Bound::Included(first.as_str()), Bound::Excluded);
         let is_named = |key: &str| if end.client_id.is_some() { key == first } else { key.starts_with(&first) };
         let next = self.by_key.range::<str, _>((from, Bound::Unbounded)).next().filter(|(key, _)| is_named(key));
         let Some((key, number)) = next.map(|(key, number)| (Arc::clone(key), *number)) else {
-            let ended = keeper.job().ending.ended;
+            let ended = keeper.job().state::<Ending>().ended;
             keeper.notify(Notice::Ended(Arc::clone(end), ended));
             return Progress::Done(());
         };
@@ -34,11 +35,11 @@ impl Sessions {
             if self.discard(keeper, &key) == Progress::More {
                 return Progress::More;
             }
-            let ended = &mut keeper.job().ending.ended;
+            let ended = &mut keeper.job().state::<Ending>().ended;
             ended.sessions += 1;
             ended.messages += messages;
         }
-        keeper.job().ending.passed = Some(key);
+        keeper.job().state::<Ending>().passed = Some(key);
         Progress::More
     }
 }

@@ -20,6 +20,13 @@ use super::{Number, Sessions};
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
 
+/// Publish that the store has accepted, and whose answer waits until the store has caught up.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct AcceptedPublish {
+    /// See [`Enqueued::unretained`].
+    unretained: Option<ApiError>,
+}
+
 /// Returns the answer to a publish that is in all its queues.
 pub(super) fn queued_answer(to: Address, unretained: Option<ApiError>) -> Answer {
     Answer::new(Target::Publisher(to, Enqueued { unretained: unretained.map(Box::new) }), Bytes::new())
@@ -33,8 +40,9 @@ impl Sessions {
         publish: &Publish,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        let unretained = match keeper.job.as_deref().filter(|job| job.done > 0).map(|job| job.refusal.clone()) {
-            Some(refusal) => refusal,
+        let accepted = keeper.job.as_deref().and_then(|job| job.find_state::<AcceptedPublish>());
+        let unretained = match accepted.map(|accepted| accepted.unretained.clone()) {
+            Some(unretained) => unretained,
             None if self.state == StoreState::Off => {
                 keeper.answer(operation, Bytes::new());
                 return Ok(Progress::Done(()));
@@ -48,9 +56,7 @@ impl Sessions {
             None => done!(self.accept(keeper, publish)?),
         };
         if self.is_behind() {
-            let job = keeper.job();
-            job.done = 1;
-            job.refusal.clone_from(&unretained);
+            keeper.job().put_state(AcceptedPublish { unretained: unretained.clone() });
             done!(self.catch_up(keeper)?);
         }
 

@@ -11,6 +11,13 @@ use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
 use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
+/// Progress of a `SUBSCRIBE` or `UNSUBSCRIBE`.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct SubscriptionChange {
+    /// Number of its items that are applied.
+    applied: usize,
+}
+
 impl Sessions {
     /// Makes one step of a `SUBSCRIBE`.
     pub(super) fn subscribe(
@@ -72,11 +79,11 @@ impl Sessions {
 
     /// Returns the items of a request for this step. Each can cause an entry for every peer.
     fn next_part<'l, T>(&self, keeper: &mut Keeper, items: &'l [T]) -> (&'l [T], Progress) {
-        let job = keeper.job();
-        let start = job.done;
-        job.done = items.len().min(start + MQTT_STEP_ITEMS_MAX.div_ceil(1 + self.peers.len()));
-        let progress = if job.done == items.len() { Progress::Done(()) } else { Progress::More };
-        (items.get(start..job.done).unwrap_or_default(), progress)
+        let change = keeper.job().state::<SubscriptionChange>();
+        let start = change.applied;
+        change.applied = items.len().min(start + MQTT_STEP_ITEMS_MAX.div_ceil(1 + self.peers.len()));
+        let progress = if change.applied == items.len() { Progress::Done(()) } else { Progress::More };
+        (items.get(start..change.applied).unwrap_or_default(), progress)
     }
 
     /// Adds, replaces or removes the subscription of a session.

@@ -27,6 +27,10 @@ use super::{Number, Sessions, tolerate};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
 
+/// Marks a will that needs only its answer, which follows when the store has caught up.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct AcceptedWill;
+
 impl Sessions {
     /// Makes one step of the will of a connection at this broker. The store has caught up before each step.
     pub(super) fn take_will(
@@ -36,7 +40,8 @@ impl Sessions {
         connection: u32,
         operation: &Operation,
     ) -> Progress {
-        let is_new = keeper.job.as_deref().is_none_or(|job| job.done == 0) && self.state != StoreState::Off;
+        let is_accepted = keeper.job.as_deref().is_some_and(|job| job.find_state::<AcceptedWill>().is_some());
+        let is_new = !is_accepted && self.state != StoreState::Off;
         let (true, Some(key), Some(will)) = (is_new, &publish.key, Message::decode(&publish.message)) else {
             keeper.output.answers.extend(operation.reply.clone().map(|to| queued_answer(to, None)));
             return Progress::Done(());
@@ -53,7 +58,7 @@ impl Sessions {
             let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns_at(publish.sent_at), here, elsewhere, 0);
             self.owe_will(keeper, &will, will_of, &fan_out);
         }
-        keeper.job().done = 1;
+        keeper.job().put_state(AcceptedWill);
         Progress::More
     }
 

@@ -1,71 +1,55 @@
 //! Holds the progress of a long stream operation, such as a purge, between the short steps in which it runs.
+//!
+//! A job is only in memory, and has no stored form. It has the progress of the helpers that many operations call, such
+//! as searches. The progress that only one kind of operation has is a variant of [`OperationState`].
 
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
-use serde_json::Value;
 
-use crate::keeper::copies::quarantine::Sweep;
+use self::state::{OperationState, Variant};
 use crate::keeper::gate::Claim;
-use crate::keeper::publishing::atomic::Commit;
 use crate::keeper::reading::batch::BatchGet;
 use crate::keeper::reading::count::Count;
 use crate::keeper::reading::latest::Latest;
 use crate::keeper::reading::overdue::Expiry;
 use crate::keeper::reading::search::{STEP_COMPARISONS, Search};
-use crate::keeper::requests::changes::ChangeSet;
-use crate::keeper::requests::migration::Unpacking;
-use crate::keeper::retained::Collected;
-use crate::keeper::sessions::Ending;
 use crate::keeper::{Cache, Keeper, Owner, Progress, StreamId};
+
+mod state;
 
 /// Progress of an operation that takes several steps.
 ///
 /// Each step runs the operation from its beginning. Its n-th search continues the n-th search of the step before.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Job {
-    searches: Vec<Search>,
-    /// Number of searches that the current step has reached.
-    used: usize,
-    /// Next sequence to change.
-    pub(in crate::keeper) cursor: u64,
-    /// Number of items that are done.
-    pub(in crate::keeper) done: usize,
-    /// First refusal of an item, after which the others are still tried.
-    pub(in crate::keeper) refusal: Option<ApiError>,
-    /// Items of the answer so far.
-    pub(in crate::keeper) items: Vec<Value>,
-    /// Stream or consumer of the searches, see [`Self::turn_to`].
-    searched: Option<Owner>,
-    pub(in crate::keeper) scope: Option<Scope>,
-    /// True if the information about a stream counts its subjects.
-    pub(in crate::keeper) counts_subjects: bool,
+    state: OperationState,
+
+    // Scheduling and accounting.
+    /// Cost of the steps so far.
+    pub(in crate::keeper) cost: u64,
     /// True if other operations may change the streams between the remaining steps.
     pub(in crate::keeper) may_step_aside: bool,
     /// Time until which the operation pauses, see [`Keeper::pause_until`].
     pub(in crate::keeper) resumes_at: Option<Time>,
-    /// True if the answer has stored messages.
-    pub(in crate::keeper) has_read: bool,
-    pub(in crate::keeper) claim: Claim,
-    /// Cost of the steps so far.
-    pub(in crate::keeper) cost: u64,
-    pub(in crate::keeper) count: Option<Count>,
-    pub(in crate::keeper) latest: Option<Latest>,
-    pub(in crate::keeper) batch: Option<BatchGet>,
-    pub(in crate::keeper) ending: Ending,
-    pub(in crate::keeper) retained: Option<Collected>,
-    pub(in crate::keeper) unpacking: Option<Box<Unpacking>>,
-    pub(in crate::keeper) commit: Option<Box<Commit>>,
-    pub(in crate::keeper) changes: Option<Box<ChangeSet>>,
-    pub(in crate::keeper) sweep: Option<Box<Sweep>>,
-    pub(in crate::keeper) expiry: Expiry,
     /// Stream of a publish.
     pub(in crate::keeper) publishes_to: Option<StreamId>,
-    /// Value of [`crate::keeper::Catalog::consumer_changes`] for which `done` filters were compared.
-    pub(in crate::keeper) consumer_changes: u64,
-    /// The same for [`crate::keeper::Catalog::stream_changes`].
-    pub(in crate::keeper) stream_changes: u64,
+    /// True if the answer has stored messages.
+    pub(in crate::keeper) has_read: bool,
+
+    // Progress of the shared helpers. One operation may call several of them.
+    searches: Vec<Search>,
+    /// Number of searches that the current step has reached.
+    used: usize,
+    /// Stream or consumer of the searches, see [`Self::turn_to`].
+    searched: Option<Owner>,
+    pub(in crate::keeper) count: Option<Count>,
+    pub(in crate::keeper) latest: Option<Latest>,
+    pub(in crate::keeper) scope: Option<Scope>,
+    pub(in crate::keeper) comparison: Comparison,
+    pub(in crate::keeper) claim: Claim,
+    pub(in crate::keeper) expiry: Expiry,
 }
 
 /// Messages that a long request may change, see [`Keeper::scope`].
@@ -75,9 +59,39 @@ pub(in crate::keeper) struct Scope {
     pub(in crate::keeper) last: u64,
 }
 
+/// Progress of a comparison between two lists of filters.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Comparison {
+    /// Number of filters that overlap none of the others.
+    pub(in crate::keeper) compared: usize,
+    /// Value of [`crate::keeper::Catalog::stream_changes`] or [`crate::keeper::Catalog::consumer_changes`] for which
+    /// the filters were compared.
+    changes: u64,
+}
+
 impl Job {
     pub(in crate::keeper) fn publishing_to(stream: StreamId) -> Self {
         Self { publishes_to: Some(stream), ..Self::default() }
+    }
+
+    /// Returns the operation's own state, which begins with its default.
+    pub(in crate::keeper) fn state<S: Variant + Default>(&mut self) -> &mut S {
+        S::find_or_insert(&mut self.state, S::default)
+    }
+
+    /// Returns the operation's own state, or `None` if no step has set it.
+    pub(in crate::keeper) fn find_state<S: Variant>(&self) -> Option<&S> {
+        S::find(&self.state)
+    }
+
+    /// Removes the operation's own state, so that a step can use it beside the keeper. See [`Self::put_state`].
+    pub(in crate::keeper) fn take_state<S: Variant>(&mut self) -> Option<S> {
+        S::take(&mut self.state)
+    }
+
+    /// Sets the operation's own state.
+    pub(in crate::keeper) fn put_state<S: Variant>(&mut self, state: S) {
+        state.put(&mut self.state);
     }
 
     /// Forgets the progress of one request in a set of changes. The facts about the whole operation stay.
@@ -112,6 +126,20 @@ impl Job {
         self.used = 0;
     }
 
+    /// Notes the stream or consumer of the next searches. Returns true if it is another one than before: its searches then start anew.
+    pub(in crate::keeper) fn turn_to(&mut self, owner: Owner) -> bool {
+        if self.searched == Some(owner) {
+            return false;
+        }
+        self.searched = Some(owner);
+        self.latest = None;
+        self.take_state::<BatchGet>();
+        self.forget_searches();
+        true
+    }
+}
+
+impl Comparison {
     /// Returns true if one of `filters` overlaps one of `others`. Long lists take several steps.
     pub(in crate::keeper) fn overlap(
         &mut self,
@@ -120,32 +148,21 @@ impl Job {
         cache: &mut Cache,
     ) -> Progress<bool> {
         let filters_per_step = 1 + 16 * STEP_COMPARISONS / (1 + others.len());
-        for filter in filters.iter().skip(self.done).take(filters_per_step) {
+        for filter in filters.iter().skip(self.compared).take(filters_per_step) {
             cache.visit(others.len());
             if others.iter().any(|other| subjects_collide(other, filter)) {
                 return Progress::Done(true);
             }
-            self.done += 1;
+            self.compared += 1;
         }
-        if self.done < filters.len() { Progress::More } else { Progress::Done(false) }
+        if self.compared < filters.len() { Progress::More } else { Progress::Done(false) }
     }
 
-    /// Notes the stream or consumer of the next searches. Returns true if it is another one than before: its searches then start anew.
-    pub(in crate::keeper) fn turn_to(&mut self, owner: Owner) -> bool {
-        if self.searched == Some(owner) {
-            return false;
+    /// Begins again if the catalog's count of `changes` has moved since the last step.
+    pub(in crate::keeper) const fn restart_if_changed(&mut self, changes: u64) {
+        if self.changes != changes {
+            *self = Self { compared: 0, changes };
         }
-        self.searched = Some(owner);
-        self.latest = None;
-        self.batch = None;
-        self.forget_searches();
-        true
-    }
-
-    /// Adds an item to the answer. The next item has searches of its own.
-    pub(in crate::keeper) fn push(&mut self, item: Value) {
-        self.items.push(item);
-        self.forget_searches();
     }
 }
 

@@ -93,9 +93,9 @@ impl Copies<'_> {
         }
         let companions = definition.companions.iter().map(|(other, one)| (other.as_str(), one));
         let all: Vec<_> = companions.filter(|(other, _)| *other != name).chain([(name, definition)]).collect();
-        if self.job().changes.is_none() {
+        if self.job().find_state::<Box<ChangeSet>>().is_none() {
             let changes = all.iter().filter_map(|(name, one)| self.change_for(name, one, operation)).collect();
-            self.job().changes = Some(Box::new(ChangeSet::new(changes, Purpose::Define)));
+            self.job().put_state(Box::new(ChangeSet::new(changes, Purpose::Define)));
             self.grant_claim();
         }
         let made: Vec<_> = done!(self.continue_changes()?).made_streams().map(str::to_owned).collect();

@@ -87,7 +87,7 @@ impl Copies<'_> {
         let stream = self.catalog().stream_id(name)?;
         let filters = optional_filter(&request.filter)?;
         check_filters(rights, &filters)?;
-        if self.job().sweep.is_none() {
+        if self.job().find_state::<Box<Sweep>>().is_none() {
             self.begin_sweep(stream, &request)?;
         }
 
@@ -115,7 +115,7 @@ impl Copies<'_> {
         let first = Cursor { last_number: self.catalog().tenant.number, ..Cursor::default() };
         let sweep = Sweep { cursor: request.cursor.unwrap_or(first), began_ns: self.clock().ns, ..Sweep::default() };
         let job = self.job();
-        job.sweep = Some(Box::new(sweep));
+        job.put_state(Box::new(sweep));
         job.may_step_aside = true;
         Ok(())
     }
@@ -227,6 +227,6 @@ impl Copies<'_> {
     }
 
     fn sweep(&mut self) -> &mut Sweep {
-        self.job().sweep.get_or_insert_default()
+        self.job().state::<Box<Sweep>>()
     }
 }

@@ -110,7 +110,7 @@ impl Keeper {
     /// Names the subject at which the comparison has stopped, and the stream that it overlaps.
     fn explain_overlap(&mut self, draft: &Draft, name: &str) -> Option<ApiError> {
         self.cache.visit(self.catalog.filters.len());
-        let subject = draft.streams.get(name)?.subjects().get(self.job.as_ref()?.done)?;
+        let subject = draft.streams.get(name)?.subjects().get(self.job.as_ref()?.comparison.compared)?;
         let held = self.catalog.streams.iter().filter(|(id, _)| !draft.replaced.contains(id));
         let held = held.map(|(_, stream)| &**stream).filter(|one| one.row.is_visible() && !one.row.is_closed());
         held.chain(draft.streams.values()).filter(|other| other.row.config.name != name).find_map(|other| {
@@ -152,7 +152,7 @@ impl Keeper {
         let others: Vec<_> =
             updated.filter_map(|id| self.catalog.stream(*id).ok()).flat_map(Stream::subjects).collect();
         let wanted = set.draft.stream(&self.catalog, &name)?.subjects();
-        if done!(self.job.get_or_insert_default().overlap(wanted, &others, &mut self.cache)) {
+        if done!(self.job.get_or_insert_default().comparison.overlap(wanted, &others, &mut self.cache)) {
             set.moving.insert(index);
         }
         Ok(Progress::Done(()))
@@ -164,7 +164,7 @@ impl Keeper {
         let Ok(own) = self.catalog.stream_id(&name) else { return Ok(Progress::Done(())) };
         let others: Vec<_> = set.draft.subjects_beside(&name).collect();
         let present = self.catalog.stream(own)?.subjects();
-        if done!(self.job.get_or_insert_default().overlap(present, &others, &mut self.cache)) {
+        if done!(self.job.get_or_insert_default().comparison.overlap(present, &others, &mut self.cache)) {
             set.moving.insert(index);
         }
         Ok(Progress::Done(()))

@@ -34,7 +34,7 @@ impl Keeper {
     }
 
     pub(super) fn unpack(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress<Value>, StepError> {
-        let mut unpacking = match self.job().unpacking.take() {
+        let mut unpacking = match self.job().take_state::<Box<Unpacking>>() {
             Some(unpacking) if unpacking.stream == stream => unpacking,
             // The stream was deleted and begun again while this request was aside.
             Some(_) => return Err(ApiError::stream_not_found().into()),
@@ -49,7 +49,7 @@ impl Keeper {
         let job = self.job();
         // A later batch must not overtake the messages of this one.
         job.may_step_aside = unpacking.batch.messages.is_empty();
-        job.unpacking = Some(unpacking);
+        job.put_state(unpacking);
         done!(result?);
         Ok(Progress::Done(self.progress_of(stream)?))
     }

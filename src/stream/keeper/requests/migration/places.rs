@@ -37,6 +37,13 @@ pub(super) struct Unfinished {
     until: Option<String>,
 }
 
+/// Progress of a request that opens messages at a placed consumer.
+#[derive(Debug, Default)]
+pub(in crate::keeper) struct Reopening {
+    /// Number of its messages that are done.
+    done: usize,
+}
+
 impl Keeper {
     /// Returns the position of a consumer, and one page of its open messages from a sequence on.
     pub(in crate::keeper) fn place_of(&mut self, id: ConsumerId, from_seq: u64) -> Result<Value, ApiError> {
@@ -84,10 +91,10 @@ impl Keeper {
             return Err(ApiError::bad_request().into());
         }
 
-        let done = self.job().done;
+        let done = self.job().state::<Reopening>().done;
         let Some(unfinished) = request.unfinished.get(done) else { return Ok(Progress::Done(json!({}))) };
         self.open_unfinished(id, unfinished)?;
-        self.job().done += 1;
+        self.job().state::<Reopening>().done += 1;
         Ok(Progress::More)
     }
 
