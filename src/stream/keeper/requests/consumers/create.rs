@@ -1,0 +1,127 @@
+//! Creates consumers. A request that names an existing consumer becomes an update.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::name::RawFilter;
+use serde_json::Value;
+
+use super::wanted::Wanted;
+use crate::config::{ConsumerConfig, DeliverPolicy, name_ignored};
+use crate::keeper::bounds::budget::{Amount, Work};
+use crate::keeper::bounds::ledger::AccountId;
+use crate::keeper::consuming::consumer::Consumer;
+use crate::keeper::requests::advisory::Action;
+use crate::keeper::requests::draft::Draft;
+use crate::keeper::{ConsumerId, Keeper, Operation, Owner, Progress, StepError, StreamId, done};
+use crate::limits::FIRST_SEQUENCE_MAX;
+use crate::rows::ConsumerRow;
+
+impl Keeper {
+    /// Creates or updates a consumer. `rest` has its name and filter, as far as the subject of the request names them.
+    pub(in crate::keeper) fn create_consumer(
+        &mut self,
+        name: &str,
+        rest: &[&str],
+        operation: &Operation,
+    ) -> Result<Progress<Value>, StepError> {
+        let (id, ignored) = done!(self.put_wanted_consumer(&Draft::default(), name, rest, operation)?);
+        done!(self.await_chosen(id)?);
+        Ok(Progress::Done(name_ignored(self.consumer_info(id)?, ignored)))
+    }
+
+    /// Carries out such a request. Returns the consumer, and the names of the settings that do not apply as given.
+    pub(in crate::keeper::requests) fn put_wanted_consumer(
+        &mut self,
+        draft: &Draft,
+        stream: &str,
+        rest: &[&str],
+        operation: &Operation,
+    ) -> Result<Progress<(ConsumerId, Vec<String>)>, StepError> {
+        let Wanted { config, filters, old, is_changed, ignored } =
+            self.read_wanted_consumer(draft, stream, rest, operation)?;
+        let id = match old {
+            Some(id) if is_changed => {
+                done!(self.update_consumer(draft, id, config, filters)?);
+                id
+            }
+            Some(id) => id,
+            None => {
+                self.make_room_for_watcher(stream, &config.name, &*operation.rights)?;
+                let id = done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?);
+                self.catalog.consumer_mut(id)?.creator = Some(AccountId::of_sender(&*operation.rights));
+                id
+            }
+        };
+        self.adopt_letters(id, &*operation.rights, is_changed)?;
+        Ok(Progress::Done((id, ignored)))
+    }
+
+    /// Checks that the tenant may have one more consumer, besides `added` ones that it does not have yet.
+    pub(in crate::keeper::requests) fn check_consumer_count(&self, added: usize) -> Result<(), ApiError> {
+        let has_room = self.catalog.consumers.len() + added < self.quota.consumers as usize;
+        if has_room { Ok(()) } else { Err(ApiError::too_many_consumers()) }
+    }
+
+    /// Checks a new consumer against the others, and against the tenant's memory.
+    pub(in crate::keeper::requests) fn check_new_consumer(
+        &mut self,
+        draft: &Draft,
+        stream: &str,
+        config: &ConsumerConfig,
+        filters: &[RawFilter],
+    ) -> Result<Progress, StepError> {
+        done!(self.check_drafted_siblings(draft, stream, Some(&config.name), true, filters)?);
+        self.check_config(config, 0)?;
+        Ok(Progress::Done(self.listeners.check_deliver_subject(config)?))
+    }
+
+    /// Adds a consumer. It begins at the sequence `start`, or else where its deliver policy says.
+    pub(in crate::keeper) fn add_consumer(
+        &mut self,
+        stream: StreamId,
+        config: ConsumerConfig,
+        filters: Vec<RawFilter>,
+        start: Option<u64>,
+    ) -> Result<Progress<ConsumerId>, StepError> {
+        self.check_consumer_count(0)?;
+        let stream_name = self.catalog.stream(stream)?.row.config.name.clone();
+        done!(self.check_new_consumer(&Draft::default(), &stream_name, &config, &filters)?);
+
+        // Each step repeats the checks above, so other operations may run between the steps of the searches.
+        let job = self.job();
+        job.turn_to(Owner::Stream(stream));
+        job.may_step_aside = true;
+        let state = self.state(stream)?;
+        let first = match config.deliver_policy {
+            _ if start.is_some() => start,
+            DeliverPolicy::All => Some(state.first),
+            DeliverPolicy::LastPerSubject => done!(self.start_of_latest(stream, &filters)?),
+            DeliverPolicy::New => None,
+            // The upper bound keeps later sums of sequences from overflowing.
+            DeliverPolicy::ByStartSequence => Some(config.opt_start_seq.min(2 * FIRST_SEQUENCE_MAX).max(state.first)),
+            DeliverPolicy::Last => done!(self.find_last(stream, &filters)?),
+            DeliverPolicy::ByStartTime => done!(self.find_first(stream, 0, &[], config.start_ns().unwrap_or(0))?),
+        };
+        let looked = first.map_or(state.last, |seq| seq - 1);
+        let pending = done!(self.count_after(stream, looked, &filters)?);
+
+        let is_transient = config.is_transient(&self.catalog.stream(stream)?.row.config);
+        let number =
+            if is_transient { self.catalog.next_transient_number(stream) } else { self.catalog.next_number()? };
+        let id = ConsumerId { stream, number };
+        let row = ConsumerRow { config, created_ns: self.clock.ns, copy: None, letters_by: None, forward: None };
+        let mut consumer = Consumer::new(id, row, filters, self.now);
+        consumer.is_transient = is_transient;
+        consumer.restart(looked, pending, &mut self.cache);
+        if let Some(latest) = self.job().latest.take() {
+            consumer.begin_with(latest);
+        }
+        consumer.late_floor = self.catalog.tenant.delivery;
+        consumer.replay_to(state.last);
+        // Otherwise each new consumer would get one message, however large the debt is.
+        consumer.repeats_at = self.budget.paid_at(Work::Repeat, None, Amount::message(1), self.now);
+        self.put_consumer(consumer);
+        self.consumers().open_push(id);
+        self.advise_consumer(id, Action::Created)?;
+        Ok(Progress::Done(id))
+    }
+}

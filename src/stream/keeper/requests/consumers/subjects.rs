@@ -1,0 +1,74 @@
+//! Checks the subjects that a consumer reads and writes, and explains a refusal.
+
+use glocal_core::access::bundle::Extent;
+use glocal_core::home::explain_miss;
+use glocal_core::jetstream::ApiError;
+use glocal_core::name::RawFilter;
+
+use crate::config::{ConsumerConfig, literal};
+use crate::keeper::reach::check_filters_in;
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{Keeper, Operation, Rights, StreamId};
+
+impl Keeper {
+    /// Checks the subjects that a consumer reads and writes, against its stream and against the rights of the sender.
+    pub(in crate::keeper) fn check_reach(
+        &mut self,
+        stream: StreamId,
+        config: &ConsumerConfig,
+        filters: &[RawFilter],
+        operation: &Operation,
+    ) -> Result<(), ApiError> {
+        self.copies_view().check_bucket_name(stream, filters)?;
+        let stream = self.catalog.stream(stream)?;
+        self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
+        check_reach(stream, config, filters, &[], operation)
+    }
+}
+
+/// Checks the subjects that a consumer reads and writes. Its `kept` filters need match no subject of the stream.
+pub(in crate::keeper::requests) fn check_reach(
+    stream: &Stream,
+    config: &ConsumerConfig,
+    filters: &[RawFilter],
+    kept: &[RawFilter],
+    operation: &Operation,
+) -> Result<(), ApiError> {
+    let is_inside = |filter| kept.contains(filter) || stream.filters.iter().any(|subject| subject.overlaps(filter));
+    if let Some(filter) = filters.iter().find(|filter| !is_inside(*filter)) {
+        let explanation = stream.filters.iter().find_map(|subject| explain_miss(filter.as_str(), subject.as_str()));
+        let explanation = explanation.unwrap_or_else(|| format!("'{filter}' matches no subject of the stream"));
+        return Err(explained(ApiError::filter_outside(), &explanation));
+    }
+    let read = if filters.is_empty() { stream.read_filters() } else { filters };
+    check_filters_in(stream, &*operation.rights, read)
+        .map_err(|error| explain_refusal(error, read, &*operation.rights))?;
+
+    // The gate checks each dead letter again, but only here can the agent be told.
+    if let Some(subject) = config.dead_letter().and_then(literal)
+        && !operation.rights.may_write(subject)
+    {
+        return Err(ApiError::not_permitted());
+    }
+    if literal(&config.deliver_subject).is_some_and(|subject| !operation.rights.may_deliver_to(subject)) {
+        return Err(ApiError::not_permitted());
+    }
+    Ok(())
+}
+
+/// Adds the cause to a refusal, if the sender may read all names below one of the filters, but not this one.
+fn explain_refusal(error: ApiError, filters: &[RawFilter], rights: &dyn Rights) -> ApiError {
+    let is_readable = |filter: &RawFilter| rights.readable(filter) == Extent::All;
+    let explanation = filters.iter().find(|filter| !is_readable(filter)).and_then(|filter| {
+        let below = RawFilter::parse(format!("{filter}.>").as_bytes()).ok().filter(is_readable)?;
+        explain_miss(below.as_str(), filter.as_str())
+    });
+    match explanation {
+        Some(text) => explained(error, &format!("the allowed filter {text}, which the consumer reads, too")),
+        None => error,
+    }
+}
+
+fn explained(error: ApiError, explanation: &str) -> ApiError {
+    ApiError { description: format!("{}: {explanation}", error.description), ..error }
+}

@@ -1,0 +1,126 @@
+//! Reads the consumer that a request to create or update one asks for. Nothing here changes a consumer.
+
+use glocal_core::jetstream::ApiError;
+use glocal_core::name::RawFilter;
+use serde_json::{Map, Value};
+
+use super::request::{Create, Intent};
+use super::subjects::check_reach;
+use crate::config::{ConsumerConfig, read_json, unknown_metadata, unknown_settings};
+use crate::keeper::consuming::consumer::Consumer;
+use crate::keeper::requests::draft::Draft;
+use crate::keeper::requests::patch::{patch_in, patched};
+use crate::keeper::state::catalog::Stream;
+use crate::keeper::{ConsumerId, Keeper, Operation};
+use crate::rows::ConsumerRow;
+
+/// Consumer that a request asks for.
+#[derive(Debug)]
+pub(in crate::keeper::requests) struct Wanted {
+    pub(in crate::keeper::requests) config: ConsumerConfig,
+    pub(in crate::keeper::requests) filters: Vec<RawFilter>,
+    /// Consumer that has this name already.
+    pub(in crate::keeper::requests) old: Option<ConsumerId>,
+    /// False if that consumer has this configuration.
+    pub(in crate::keeper::requests) is_changed: bool,
+    /// Names of the settings that do not apply as given.
+    pub(super) ignored: Vec<String>,
+}
+
+impl Keeper {
+    /// Reads a request to create or update a consumer, and checks it against its stream and the rights of its sender.
+    pub(in crate::keeper::requests) fn read_wanted_consumer(
+        &mut self,
+        draft: &Draft,
+        name: &str,
+        rest: &[&str],
+        operation: &Operation,
+    ) -> Result<Wanted, ApiError> {
+        let request = self.read_creation(name, rest, operation)?;
+        let stream = draft.open_stream(&self.catalog, name)?;
+        if request.stream_name != name && !request.stream_name.is_empty() {
+            return Err(ApiError::stream_name_differs());
+        }
+        if request.pedantic {
+            ConsumerConfig::read(&request.config)?.check_pedantic(&stream.row.config)?;
+        }
+        let mut config = self.read_consumer_config(stream, &request.config, rest)?;
+        let filters = config.filters()?;
+        let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
+        self.check_watcher(name, &config, old.map(|old| old.id), &*operation.rights)?;
+        self.limit_watcher_times(name, &mut config, &*operation.rights)?;
+        if let Ok(id) = self.catalog.stream_id(name) {
+            self.copies_view().check_bucket_name(id, &filters)?;
+        }
+        let kept = old.filter(|_| draft.keeps_filters).map_or(&[][..], |old| &old.filters);
+        self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
+        check_reach(stream, &config, &filters, kept, operation)?;
+
+        let mut replaced = config.replaced(&request.config);
+        if let Some(Consumer { id, row: ConsumerRow { config: old, .. }, .. }) = old {
+            self.catalog.check_not_of_copy(*id)?;
+            // A worker that creates its consumer at every start must not end a pause.
+            if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
+                replaced.push("pause_until");
+            }
+            config.pause_until.clone_from(&old.pause_until);
+        }
+        let is_changed = old.is_none_or(|old| old.row.config != config);
+        let old = old.map(|old| old.id);
+        match old {
+            Some(_) if is_changed && request.action == Intent::Create => return Err(ApiError::consumer_exists()),
+            // The sender may read the new filters. It must not take the consumer away from readers of others.
+            Some(id) if is_changed => self.consumers().check_reader(id, operation)?,
+            None if request.action == Intent::Update => return Err(ApiError::consumer_missing()),
+            Some(_) | None => {}
+        }
+        let mut ignored: Vec<_> = replaced.into_iter().map(str::to_owned).collect();
+        ignored.extend(unknown_settings::<ConsumerConfig>(&request.config));
+        ignored.extend(unknown_metadata(&request.config, &ConsumerConfig::METADATA));
+        Ok(Wanted { config, filters, old, is_changed, ignored })
+    }
+
+    /// Reads the request to create or update a consumer. A patch is merged with the consumer's configuration.
+    fn read_creation(&mut self, stream: &str, rest: &[&str], operation: &Operation) -> Result<Create, ApiError> {
+        const ORDER: &str = "max_ack_pending_per_subject";
+        let mut request: Create = read_json(&operation.payload)?;
+        let id = rest.first().ok_or_else(ApiError::bad_request).and_then(|name| self.catalog.consumer_id(stream, name));
+        let old = id.and_then(|id| Ok(&self.catalog.consumer(id)?.row.config));
+        let Some(patch) = patch_in(operation)? else {
+            if let Ok(old) = old {
+                old.yield_order(request.config.get(ORDER).cloned().as_ref(), &mut request.config);
+            }
+            return Ok(request);
+        };
+        let old = old?;
+        let changes = patch.get("config").and_then(Value::as_object).unwrap_or(&request.config);
+        let mut config = patched(old, changes);
+        old.yield_order(changes.get(ORDER), &mut config);
+        let body = Value::Object(config).to_string();
+        self.cache.cost += body.len() as u64;
+        // The limit on requests also holds for the result, or patches could grow a configuration without end.
+        Ok(Create { config: read_json(body.as_bytes())?, action: Intent::Update, ..request })
+    }
+
+    /// Returns the complete configuration in a request. It must agree with the names in `rest`.
+    pub(in crate::keeper) fn read_consumer_config(
+        &self,
+        stream: &Stream,
+        settings: &Map<String, Value>,
+        rest: &[&str],
+    ) -> Result<ConsumerConfig, ApiError> {
+        // No subject has a space, so the name does not reveal the hash of one.
+        // The numbers of consumers without rows repeat after a restart, but not at the same time.
+        let seed = format!(" {} {} {}", self.catalog.tenant.number, self.catalog.transient_number, self.clock.ns);
+        let invented = format!("{:016x}", self.catalog.hash(seed).high);
+        let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));
+        if rest.first().is_some_and(|name| *name != config.given_name()) {
+            return Err(ApiError::consumer_name_differs());
+        }
+        let config = config.complete(&stream.row.config)?;
+        if rest.get(1).is_some_and(|filter| *filter != config.filter_text()) {
+            return Err(ApiError::filter_differs());
+        }
+        Ok(config)
+    }
+}
