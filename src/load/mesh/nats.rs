@@ -22,7 +22,7 @@ use glocal_wire::nats::{CLASS_HEADER, HEADER_VERSION};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use self::dial::{ServerInfo, Stream, dial};
+use self::dial::{Connected, ServerInfo, Stream, dial};
 pub(super) use self::read::Item;
 use self::read::{Read, take};
 use super::{Counts, Wants, run_number};
@@ -92,7 +92,7 @@ impl NatsLink {
     /// Connects to the first of the addresses.
     pub async fn connect(options: ConnectOptions, wants: Wants) -> anyhow::Result<Self> {
         let address = options.addresses.first().cloned().context("no broker address is given")?;
-        let (stream, info) = dial(&address, &options).await?;
+        let (connected, info) = dial(&address, &options).await?;
         let shared = Arc::new(Shared {
             address,
             options,
@@ -112,7 +112,7 @@ impl NatsLink {
             refused: AtomicU64::new(0),
             reconnects: AtomicU64::new(0),
         });
-        tokio::spawn(supervise(Arc::clone(&shared), stream));
+        tokio::spawn(supervise(Arc::clone(&shared), connected));
         Ok(Self(shared))
     }
 
@@ -319,11 +319,11 @@ impl Shared {
     }
 }
 
-async fn supervise(shared: Arc<Shared>, mut stream: Stream) {
+async fn supervise(shared: Arc<Shared>, mut connected: Connected) {
     loop {
-        let (reader, writer) = tokio::io::split(stream);
+        let (reader, writer) = tokio::io::split(connected.stream);
         let reason = tokio::select! {
-            reason = read_all(&shared, reader) => reason,
+            reason = read_all(&shared, reader, connected.unread) => reason,
             reason = write_all(&shared, writer) => reason,
         };
         if !shared.lose(format!("{reason:#}")) {
@@ -331,15 +331,15 @@ async fn supervise(shared: Arc<Shared>, mut stream: Stream) {
             lock(&shared.feeds).clear();
             return;
         }
-        stream = loop {
+        connected = loop {
             tokio::time::sleep(PAUSE).await;
             if lock(&shared.out).state != State::Offline {
                 lock(&shared.feeds).clear();
                 return;
             }
-            if let Ok((stream, info)) = dial(&shared.address, &shared.options).await {
+            if let Ok((next, info)) = dial(&shared.address, &shared.options).await {
                 shared.reopen(info);
-                break stream;
+                break next;
             }
         };
     }
@@ -374,8 +374,9 @@ async fn write_all(shared: &Shared, mut writer: WriteHalf<Stream>) -> anyhow::Er
     }
 }
 
-async fn read_all(shared: &Shared, mut reader: ReadHalf<Stream>) -> anyhow::Error {
-    let mut buffer = BytesMut::with_capacity(READ_BYTES);
+/// `buffer` has the bytes that were read before.
+async fn read_all(shared: &Shared, mut reader: ReadHalf<Stream>, mut buffer: BytesMut) -> anyhow::Error {
+    buffer.reserve(READ_BYTES);
     let mut error_text = None;
     loop {
         match reader.read_buf(&mut buffer).await {

@@ -24,6 +24,13 @@ use crate::mesh::LoadError;
 /// Encrypted connection to a server.
 pub(crate) type Stream = tokio_rustls::client::TlsStream<PastInfo>;
 
+/// A connection whose CONNECT the server has taken.
+pub(crate) struct Connected {
+    pub(crate) stream: Stream,
+    /// Bytes that were read behind the first PONG. nats-server sends a further INFO there, which may be incomplete.
+    pub(crate) unread: BytesMut,
+}
+
 const LIMITS: ClientLimits =
     ClientLimits { line_bytes_max: BENCH_NATS_LINE_BYTES, payload_bytes_max: BENCH_NATS_LINE_BYTES };
 
@@ -114,7 +121,7 @@ impl AsyncWrite for PastInfo {
 }
 
 /// Connects and waits until the server has taken CONNECT.
-pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<(Stream, ServerInfo), LoadError> {
+pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<(Connected, ServerInfo), LoadError> {
     let host = address.host();
     let dialled = async {
         let tls = Arc::new(options.tls()?);
@@ -124,9 +131,9 @@ pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<
         let name = ServerName::try_from(host.to_owned()).context("not a host")?;
         let tcp = PastInfo { tcp, info: BytesMut::new(), rest: BytesMut::new(), is_past: false };
         let mut stream = TlsConnector::from(tls).connect(name, tcp).await.context("the TLS handshake failed")?;
-        let mut info = std::mem::take(&mut stream.get_mut().0.info);
-        let info = exchange_connect(&mut stream, &mut info).await?;
-        anyhow::Ok((stream, info))
+        let mut unread = std::mem::take(&mut stream.get_mut().0.info);
+        let info = exchange_connect(&mut stream, &mut unread).await?;
+        anyhow::Ok((Connected { stream, unread }, info))
     };
     let timeout = options.timeouts.connect;
     let late = || format!("no answer within {} ms", timeout.as_millis());
@@ -134,8 +141,12 @@ pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<
     dialled.map_err(|source| LoadError::Nats { host: host.to_owned(), port: address.port(), source })
 }
 
-/// Sends CONNECT and waits for the PONG after it. `buffer` holds the bytes that came in clear text.
-async fn exchange_connect(stream: &mut Stream, buffer: &mut BytesMut) -> anyhow::Result<ServerInfo> {
+/// Sends CONNECT and waits for the PONG after it. `buffer` holds the bytes that came in clear text, and afterwards those
+/// behind the PONG.
+async fn exchange_connect(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    buffer: &mut BytesMut,
+) -> anyhow::Result<ServerInfo> {
     let connect = glocal_wire::nats::ConnectOptions {
         verbose: false,
         pedantic: false,
@@ -164,7 +175,10 @@ async fn exchange_connect(stream: &mut Stream, buffer: &mut BytesMut) -> anyhow:
                 match op {
                     ServerOp::Info(json) => info = ServerInfo::read(json)?,
                     ServerOp::Err(text) => anyhow::bail!("it refuses: {}", String::from_utf8_lossy(text)),
-                    ServerOp::Pong => return Ok(info),
+                    ServerOp::Pong => {
+                        buffer.advance(bytes);
+                        return Ok(info);
+                    }
                     ServerOp::Ok | ServerOp::Ping | ServerOp::Msg { .. } => {}
                 }
                 buffer.advance(bytes);
@@ -184,6 +198,15 @@ mod tests {
         assert_eq!(read(r#"{"server_name":"n","max_payload":7}"#), expected);
         assert_eq!(read("{}"), ServerInfo { name: String::new(), payload_max: 1_048_576 });
         assert!(ServerInfo::read(b"{").is_err());
+    }
+
+    #[tokio::test]
+    async fn the_bytes_behind_the_first_pong_are_kept() {
+        let (mut client, mut server) = tokio::io::duplex(4096);
+        server.write_all(b"INFO {}\r\nPONG\r\nINFO {\"ser").await.unwrap();
+        let mut unread = BytesMut::new();
+        exchange_connect(&mut client, &mut unread).await.unwrap();
+        assert_eq!(&unread[..], b"INFO {\"ser");
     }
 
     #[test]
