@@ -63,7 +63,10 @@ must 'a site joins behind it' join_site mine/b2 33200 --via north/relay
 must 'a metered site joins' join_site ship/ship 33300 --metered
 must 'a site joins that will miss the move' join_site yard/late 33400
 for name in writer other sleeper; do must "the client $name joins" join_agent "acme/plant/$name" "$name"; done
-if [ -n "${EARLIER_BIN:-}" ]; then MESH_BIN=$EARLIER_BIN must 'a site of 0.9.0 joins' join_site south/earlier 33500; fi
+if [ -n "${EARLIER_BIN:-}" ]; then
+    TOKEN=$(new_token hq --broker south/earlier --host site.example --port 33500 --nats-port 33502)
+    MESH_BIN=$EARLIER_BIN must 'a site of 0.9.0 joins' start_broker earlier join "$TOKEN"
+fi
 stop_broker late
 must 'the hub has a stream' on hq stream create events --subject 'events.>'
 start_writer writer
@@ -110,11 +113,11 @@ check 'sites call the new address' sites_get_a_new_host third.example
 for host in b1 ship; do check "$host has its edge" eventually 60 has_edges_up "$host" 1; done
 
 # ── Machines that have missed it
-say 'controller_address = "new.example:32020"' >>"$(state_of late)/node.toml"
+say 'hub_address = "new.example:32020"' >>"$(state_of late)/node.toml"
 must 'the late site starts with one setting' start_broker late
 check '… gets a certificate with the new address' eventually 60 names_controller "$(state_of late)/node.pem" new.example
 check '… and its edge' eventually 60 has_edges_up late 1
-check '… and says that the setting can go' eventually 20 status_has late 'remove controller_address'
+check '… and says that the setting can go' eventually 20 status_has late 'remove hub_address'
 check 'the late client is warned' grep 'a renewal would fail now' <<<"$(on sleeper renew 2>&1)"
 check '… and cannot renew' fails_with 'cannot reach the controller at old.example' on sleeper renew --force
 check '… except with the new address' renews_at sleeper new.example --controller new.example:32020

@@ -105,7 +105,8 @@ check '… and is not taken for a duplicate' log_lacks ship 'another broker with
 must 'the site disables its edge' set_setting b1 'edges = []'
 check '… and still answers' on hq edges --broker plant/b1
 if [ -n "${EARLIER_BIN:-}" ]; then
-    MESH_BIN=$EARLIER_BIN must 'a site of 0.9.0 joins' join_broker south/earlier acme
+    TOKEN=$(broker_token south/earlier acme)
+    MESH_BIN=$EARLIER_BIN must 'a site of 0.9.0 joins' start_broker earlier join "$TOKEN"
     check '… and is too old' eventually 30 fails_with 'too old for remote status: it runs 0.9.0' on hq status --broker south/earlier
 fi
 

@@ -88,8 +88,8 @@ pub struct Config {
     pub ports: Ports,
     /// `enroll_proxy_daily_bytes`: bytes that `enroll_proxy_port` passes in 24 hours.
     pub enroll_proxy_daily_bytes: u64,
-    /// `controller_address`: replaces the controller's address in the broker's certificate.
-    pub controller_address: Option<HostPort>,
+    /// `hub_address`: replaces the controller's address in the broker's certificate.
+    pub hub_address: Option<HostPort>,
     /// `remote_status`: true if the controller's operator may read this broker's reports and log.
     pub remote_status: bool,
     /// `nats_tls_first_ms`: time that a client on `nats_port` has to begin with TLS before the broker sends INFO in clear text.

@@ -36,10 +36,7 @@ pub(super) fn running(context: &Context) -> Result<ConnectOptions, EnrollError> 
 
 /// Returns the controller at the configured address, or else at the one in the broker's certificate.
 pub(super) fn controller(config: &Config, options: &ConnectOptions) -> Result<Controller, EnrollError> {
-    config
-        .controller_address
-        .clone()
-        .map_or_else(|| Controller::of(options), |address| Controller::at(address, options))
+    config.hub_address.clone().map_or_else(|| Controller::of(options), |address| Controller::at(address, options))
 }
 
 /// Returns the controller at an address, which accepts only the bundle's re-signer. Other calls accept any broker whose certificate

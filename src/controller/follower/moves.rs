@@ -18,7 +18,7 @@ pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
     let moved_to = files.moved_to.as_deref().and_then(|address| HostPort::parse(address).ok());
     let config = context.config();
     // A broker that has missed a move calls at a configured address. Its edges have only the lost one.
-    if moved_to.is_some() && config.controller_address.is_none() {
+    if moved_to.is_some() && config.hub_address.is_none() {
         let trust = context.trust();
         let controller = trust.bundle().head().resigner.as_ref();
         for edge in config.edges.iter().filter(|edge| Some(&edge.peer) == controller) {
@@ -63,8 +63,8 @@ async fn follow(context: &Context, address: HostPort) -> Result<(), EnrollError>
     Ok(())
 }
 
-/// Returns a warning if `controller_address` has done its job. It would keep the broker from following the next move.
+/// Returns a warning if `hub_address` has done its job. It would keep the broker from following the next move.
 pub(super) fn setting_warning(context: &Context, named: Option<HostPort>) -> Option<String> {
-    let address = context.config().controller_address.clone().filter(|address| Some(address) == named.as_ref())?;
-    Some(format!("this broker's certificate names {address} now, so remove controller_address from its configuration"))
+    let address = context.config().hub_address.clone().filter(|address| Some(address) == named.as_ref())?;
+    Some(format!("this broker's certificate names {address} now, so remove hub_address from its configuration"))
 }

@@ -141,7 +141,7 @@ impl Caller {
         place.on_data();
         let config = self.context.config();
         let named = self.context.trust().identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf));
-        let controller = config.controller_address.clone().or(named).ok_or(Outcome::OtherTarget)?;
+        let controller = config.hub_address.clone().or(named).ok_or(Outcome::OtherTarget)?;
         if !self.context.controller.enroll_proxy.is_target(&target, &controller) {
             return Err(Outcome::OtherTarget);
         }

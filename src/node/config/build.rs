@@ -329,8 +329,8 @@ impl Rules<'_> {
 
     /// Checks that a controller has its port, its directory and a key for bundles.
     fn controller(&mut self) {
-        if let Some(Err(_)) = controller_address(self.table) {
-            self.report("controller_address", "is not <host>:<port>, such as hq.example:32020");
+        if let Some(Err(_)) = hub_address(self.table) {
+            self.report("hub_address", "is not <host>:<port>, such as hq.example:32020");
         }
         let is_given = |key| self.table.given(key).is_some();
         if !is_given("enroll_port") {
@@ -410,7 +410,7 @@ fn assemble(
         listen_address,
         ports,
         enroll_proxy_daily_bytes: table.get("enroll_proxy_daily_bytes")?,
-        controller_address: controller_address(table).and_then(Result::ok),
+        hub_address: hub_address(table).and_then(Result::ok),
         remote_status: table.get("remote_status")?,
         nats_tls_first_ms: table.get("nats_tls_first_ms")?,
         mqtt_tls12: table.get("mqtt_tls12")?,
@@ -457,8 +457,8 @@ fn assemble(
     })
 }
 
-fn controller_address(table: &Table) -> Option<Result<HostPort, NameError>> {
-    table.get::<String>("controller_address").map(|text| HostPort::parse(&text))
+fn hub_address(table: &Table) -> Option<Result<HostPort, NameError>> {
+    table.get::<String>("hub_address").map(|text| HostPort::parse(&text))
 }
 
 fn stream_store(table: &Table) -> Option<StreamStore> {

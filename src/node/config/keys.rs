@@ -299,7 +299,7 @@ pub const KEYS: &[Key] = &[
          directions. One client address may use a quarter of this limit.",
     ),
     Key::new(
-        "controller_address",
+        "hub_address",
         Kind::Text,
         Presence::Absent("the address in the broker's certificate"),
         "Address at which this broker contacts its controller, as `host:port`. Set it on a broker that has \

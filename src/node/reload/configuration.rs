@@ -250,7 +250,7 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
     Compared(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
     Compared(&["enroll_proxy_daily_bytes"], |old, new| old.enroll_proxy_daily_bytes != new.enroll_proxy_daily_bytes),
-    Compared(&["controller_address"], |old, new| old.controller_address != new.controller_address),
+    Compared(&["hub_address"], |old, new| old.hub_address != new.hub_address),
     Compared(&["remote_status"], |old, new| old.remote_status != new.remote_status),
 ];
 
