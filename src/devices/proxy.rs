@@ -22,7 +22,8 @@ pub fn save_proxy(folder: &Path, proxy: Option<&Proxy>) -> Result<(), DeviceErro
     let file = folder.join(PROXY);
     let saved = match proxy {
         Some(proxy) => glocal_files::replace(&file, format!("{proxy}\n").as_bytes(), PUBLIC),
-        None => glocal_files::remove(&file),
+        None if file.exists() => glocal_files::remove(&file),
+        None => Ok(()),
     };
     saved.map_err(|error| DeviceError::Write(file, error))
 }
