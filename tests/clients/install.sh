@@ -102,13 +102,17 @@ stale() {
 
 # from_pypi FOLDER PACKAGE…: installs the folder's requirements, and prints the versions of these packages.
 from_pypi() {
-    local folder=$1 stamp=$1/.venv/installed package
+    local folder=$1 stamp=$1/.venv/installed package lock
+    # Under a plain 'cargo test', several tests call this at once.
+    exec {lock}<"$folder"
+    flock "$lock"
     if stale "$stamp" "$folder/requirements.txt" || ! "$folder/.venv/bin/python" -c 'import nats' 2>/dev/null; then
         rm -rf "$folder/.venv"
         python3 -m venv "$folder/.venv"
         "$folder/.venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$folder/requirements.txt"
         cp "$folder/requirements.txt" "$stamp"
     fi
+    exec {lock}<&-
     for package in "${@:2}"; do printf 'python       %s\n' "$(grep "^$package==" "$stamp")"; done
 }
 
