@@ -86,6 +86,18 @@ stop_broker b1
 must 'the site starts again' start_broker b1
 check '… and dials the old address' eventually 20 has_edges_up b1 1
 
+# ── Another broker answers at the announced address, with a valid certificate for its host
+openssl s_server -quiet -www -accept 444 -alpn http/1.1 -cert "$(state_of relay)/node.pem" -cert_chain "$(state_of relay)/node.pem" \
+    -key "$(state_of relay)/node.key" >/dev/null 2>&1 </dev/null &
+say "$!" >"$MESH_DIR/run/impostor.sub"
+disown
+set_hub_hosts old.example site.example
+sed -i 's/^enroll_port.*/&\nenroll_address = "site.example:444"/' "$(state_of hq)/fabric/plan.toml"
+must 'the hub announces that address' on hq fabric apply --yes
+check 'a site does not take that broker for its controller' \
+    eventually 60 status_has b1 'the server at site.example:444 is not accepted as the controller'
+sed -i '/^enroll_address/d' "$(state_of hq)/fabric/plan.toml"
+
 # ── The move
 set_hub_hosts new.example old.example
 must 'the name is corrected' on hq fabric apply --yes
@@ -122,6 +134,13 @@ check 'the late client is warned' grep 'a renewal would fail now' <<<"$(on sleep
 check '… and cannot renew' fails_with 'cannot reach the controller at old.example' on sleeper renew --force
 check '… except with the new address' renews_at sleeper new.example --controller new.example:32020
 check 'nobody is left behind' eventually 30 status_lacks hq 'is still named'
+
+# ── The same name gets another address
+add_address 192.0.2.21 moved.example
+NAMES=$(sed 's/^192.0.2.20 /192.0.2.21 /' /etc/hosts)
+say "$NAMES" >"$MESH_DIR/run/hosts"
+remove_address 192.0.2.20
+check 'sites call the new address of the name' sites_get_a_new_host fourth.example
 
 check 'the writer goes on' writer_goes_on
 stop_writer

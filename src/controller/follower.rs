@@ -3,6 +3,7 @@
 //!
 //! A failed call stops nothing. A broker never fetches configuration, so its local operator can always narrow the rules.
 
+mod before_start;
 mod credentials;
 mod health;
 mod kept;
@@ -12,34 +13,29 @@ mod rest;
 mod returns;
 mod usage;
 
-use std::cell::RefCell;
 use std::fmt;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_client::PemSource;
-use glocal_core::access::bundle::{GRACE_PERIODS, Head, KNOWN_EXTENSIONS};
+use glocal_core::access::bundle::{GRACE_PERIODS, KNOWN_EXTENSIONS};
 use glocal_core::backoff::Backoff;
 use glocal_core::name::HostPort;
 use glocal_core::time::Time;
 use glocal_enroll::api::{self, NodeFiles};
-use glocal_enroll::{Authorities, Chain, Controller, EnrollError, roots_parameter};
+use glocal_enroll::{Chain, Controller, EnrollError, Head, roots_parameter};
 use glocal_fabric::plan::Away;
 use glocal_fabric::words::join;
 use glocal_node::config::Config;
 use glocal_node::context::Context;
-use glocal_node::os::state::with_reserve;
 use glocal_node::streams::missing_streams;
-use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle, read_bundle_file, unix_now};
+use glocal_node::trust::{read_bundle, unix_now};
 use rustls_pki_types::ServerName;
 
-use self::credentials::{
-    credentials, first_roots, follow_rekey, follow_waiting, new_certificate, of_file, renew, store_successors,
-    take_waiting,
-};
+pub use self::before_start::Wait;
+pub(crate) use self::before_start::{ask_for_earlier_run, catch_up};
+use self::credentials::{credentials, follow_rekey, follow_waiting, of_file, renew};
 use self::kept::Kept;
 use self::moves::Move;
 use crate::directory::{digest_of, envelope_of, write, write_addresses};
@@ -47,43 +43,6 @@ use crate::directory::{digest_of, envelope_of, write, write_addresses};
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
 const LOOK: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::FETCH_PAUSE_SECONDS_MAX);
-/// Longest wait of a first start for the controller.
-const FIRST_CALL: Duration = Duration::from_secs(5);
-
-/// Reason why a broker waits for its controller before its start.
-#[derive(Debug, Default)]
-pub struct Wait {
-    /// Defect of the file that the controller must replace.
-    cause: String,
-    /// Error of the last call.
-    failure: Option<String>,
-}
-
-impl Wait {
-    /// Returns the reason, without the error of the last call.
-    #[must_use]
-    pub fn cause(&self) -> &str {
-        &self.cause
-    }
-
-    /// Returns true if a call has failed.
-    #[must_use]
-    pub const fn has_failed(&self) -> bool {
-        self.failure.is_some()
-    }
-
-    fn begin(&mut self, cause: String) {
-        tracing::warn!("{cause}: asking the controller for a new one");
-        self.cause = cause;
-    }
-}
-
-impl fmt::Display for Wait {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it has not started, and waits for its controller, because {}", self.cause)?;
-        self.failure.as_ref().map_or(Ok(()), |failure| write!(f, "; the last call has failed: {failure}"))
-    }
-}
 
 /// Returns the bundle file in an answer.
 ///
@@ -91,56 +50,6 @@ impl fmt::Display for Wait {
 /// [`EnrollError::BadAnswer`].
 pub fn bundle_of(files: &NodeFiles) -> Result<Vec<u8>, EnrollError> {
     BASE64_STANDARD.decode(&files.bundle).map_err(|error| EnrollError::BadAnswer(error.to_string()))
-}
-
-/// Renews and fetches while the certificate is not valid or all bundles have expired. Returns true if that was so.
-pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
-    let mut pause = LOOK;
-    let mut has_waited = false;
-    loop {
-        // Each attempt reads the clock again. The files may be right, and the clock not yet set.
-        let failure = match replace_invalid_files(config, wait).await {
-            Ok(Files::Valid) => return Ok(has_waited),
-            Ok(Files::Replaced) => return Ok(true),
-            Ok(Files::Expired) => {
-                format!(
-                    "the controller's files have expired, too, by this machine's clock of {}: correct the wrong clock",
-                    unix_now()
-                )
-            }
-            Err(error) if error.is_transient() || may_pass(&error) => error.to_string(),
-            Err(error) => return Err(error),
-        };
-        tracing::warn!("{failure}; trying again in {} s", pause.as_secs());
-        wait.borrow_mut().failure = Some(failure);
-        has_waited = true;
-        tokio::time::sleep(pause).await;
-        pause = Backoff { first: LOOK, longest: PAUSE_MAX }.after(pause);
-    }
-}
-
-/// Asks the controller if a home or site with an unused `state_dir` has run before. Its files may have come from a backup, without
-/// a join. A site must start in a cut, so there is only one attempt before the start.
-pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
-    if !missing_streams::is_unused(&config.state_dir) {
-        return;
-    }
-    let Some(controller) = controller_of_store(config) else { return };
-    wait.replace(Wait { cause: "it asks if it has stored streams before".to_owned(), failure: None });
-    let failure = match tokio::time::timeout(FIRST_CALL, controller.get::<NodeFiles>(api::NODE)).await {
-        Ok(Ok(files)) if files.has_run => {
-            missing_streams::note_earlier_run(&config.state_dir).err().map(|error| error.to_string())
-        }
-        Ok(Ok(_)) => None,
-        Ok(Err(error)) => Some(error.to_string()),
-        Err(_) => Some("the controller does not answer".to_owned()),
-    };
-    if let Some(failure) = failure {
-        tracing::warn!("if this broker has stored streams before, it cannot tell yet that they are missing: {failure}");
-        if let Err(error) = missing_streams::note_unasked(&config.state_dir) {
-            tracing::warn!("it will not ask its controller again: {error}");
-        }
-    }
 }
 
 /// Asks again whether this broker has run before, if its first start got no answer. This must precede the broker's first report, because
@@ -154,132 +63,6 @@ async fn ask_again(context: &Context, controller: &Controller) -> Result<(), Enr
     missing_streams::take_answer(&context.streams, &context.shared, files.has_run)
         .await
         .map_err(|cause| EnrollError::File { path: state_dir, cause })
-}
-
-/// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad files.
-fn controller_of_store(config: &Config) -> Option<Controller> {
-    let now = unix_now();
-    let roots = first_roots(config)?;
-    let file = read_bundle_file(&config.bundle, &roots, 0, now).ok()?;
-    file.pieces.iter().find_map(|piece| piece.section.store_at(&config.node))?;
-    credentials::controller(config, &credentials(config, &roots).ok()?).ok()
-}
-
-/// Returns true for further errors that may end by themselves: the controller may renew its own certificate, somebody may set a clock, or
-/// stop a duplicate of this broker.
-const fn may_pass(error: &EnrollError) -> bool {
-    matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
-}
-
-/// State of a broker's certificate and bundle after [`replace_invalid_files`].
-enum Files {
-    /// They needed no call, or the start will report their defect.
-    Valid,
-    Replaced,
-    /// The new ones have expired, too.
-    Expired,
-}
-
-async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<Files, EnrollError> {
-    // The start itself reports files that cannot be read.
-    let Some(roots) = first_roots(config) else { return Ok(Files::Valid) };
-    let Ok(options) = credentials(config, &roots) else { return Ok(Files::Valid) };
-    let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else {
-        return Ok(Files::Valid);
-    };
-    let Some(defect) = certificate_defect(&chain, &roots).or_else(|| bundle_defect(config, &roots, &chain)) else {
-        return Ok(Files::Valid);
-    };
-    let successor = take_waiting(config, &chain)?;
-    if successor
-        .as_ref()
-        .is_some_and(|next| certificate_defect(next, &roots).is_none() && bundle_defect(config, &roots, next).is_none())
-    {
-        return Ok(Files::Replaced);
-    }
-    wait.borrow_mut().begin(defect);
-
-    // There may have been a rekey while the broker was off.
-    let authorities = Authorities::fetch(&credentials::controller(config, &options)?, &options).await?;
-    store_successors(config, &options, &authorities)?;
-    let roots = first_roots(config).unwrap_or(roots);
-    let mut options = credentials(config, &roots)?;
-    let mut chain = Chain::of(&options)?;
-    if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
-        chain = new_certificate(config, &credentials::controller(config, &options)?, &options).await?;
-        if chain.ends() < unix_now() {
-            return Ok(Files::Expired);
-        }
-        if let Some(identity) = &mut options.identity {
-            identity.certificate = PemSource::Text(chain.to_pem());
-        }
-    }
-    if bundle_defect(config, &roots, &chain).is_some() {
-        replace_bundle(config, &roots, &credentials::controller(config, &options)?).await?;
-        if has_only_expired_bundles(config, &roots) {
-            return Ok(Files::Expired);
-        }
-    }
-    Ok(Files::Replaced)
-}
-
-fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
-    let now = unix_now();
-    let (begins, ends) = (chain.name().not_before, chain.ends());
-    if now < begins {
-        return Some(format!("this machine's clock shows {now}, but the certificate begins at {begins}"));
-    }
-    if ends < now {
-        return Some(format!("the certificate is valid only from {begins} to {ends}"));
-    }
-    roots.dates().all(|(_, ends)| ends < now).then(|| "the root has expired".to_owned())
-}
-
-fn bundle_defect(config: &Config, roots: &Roots, chain: &Chain) -> Option<String> {
-    if has_only_expired_bundles(config, roots) {
-        return Some(format!("the bundle has expired, or is not valid yet, by this machine's clock of {}", unix_now()));
-    }
-    // After a rekey, the broker may have stopped between its new certificate and its new bundle.
-    let head = newest_head(config, roots)?;
-    let entry = head.nodes.iter().find(|entry| entry.node == config.node)?;
-    let is_ours = glocal_pki::verify(roots, &chain.certificates(), glocal_pki::Usage::Client, unix_now()).is_ok();
-    (is_ours && !entry.issuers.contains(&chain.issuer()?)).then(|| "the bundle lacks the certificate's CA".to_owned())
-}
-
-async fn replace_bundle(config: &Config, roots: &Roots, controller: &Controller) -> Result<(), EnrollError> {
-    let files: NodeFiles = controller.get(api::NODE).await?;
-    let bundle = bundle_of(&files)?;
-    let bad = |text: &str| EnrollError::BadAnswer(text.to_owned());
-    let head = head_signed_under(roots, &bundle, unix_now());
-    let head = head.ok_or_else(|| bad("its bundle is not signed under a root of this fabric"))?;
-    if newest_head(config, roots).is_some_and(|known| head.epoch < known.epoch) {
-        return Err(bad("its bundle is signed with a key that a rekey has retired"));
-    }
-    with_reserve(&config.state_dir, || {
-        write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
-        store_files(config, &files, &bundle).map(drop)
-    })
-}
-
-/// Returns the newer head of the configured and the stored bundle, however old it is.
-fn newest_head(config: &Config, roots: &Roots) -> Option<Head> {
-    let head = |path: &Path| {
-        let bytes = glocal_fabric::files::read_existing(path, glocal_core::limits::BUNDLE_BYTES_MAX).ok()?;
-        head_signed_under(roots, &bytes, unix_now())
-    };
-    let heads = head(&config.bundle).into_iter().chain(head(&config.state_dir.join("bundle.glocal")));
-    heads.max_by_key(|head| (head.epoch, head.version))
-}
-
-fn has_only_expired_bundles(config: &Config, roots: &Roots) -> bool {
-    let now = unix_now();
-    if roots.dates().all(|(begins, ends)| !(begins..=ends).contains(&now)) {
-        return false;
-    }
-    let read = |path: &Path| read_bundle_file(path, roots, 0, now).map_err(|error| error.source);
-    let has_expired = |path: &Path| matches!(read(path), Err(BundleFileError::Expired(_) | BundleFileError::Head(_)));
-    let stored = config.state_dir.join("bundle.glocal");
-    has_expired(&config.bundle) && (has_expired(&stored) || !stored.exists())
 }
 
 /// Starts the calls of a running broker. They wait until its certificate names a controller.
@@ -433,7 +216,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     );
     let poller = kept.share(context, controller.clone());
     let mut question = None;
-    let on_head = |head: glocal_enroll::Head| {
+    let on_head = |head: Head| {
         if let Some(date) = head.date {
             clock.note(unix_now(), date);
         }
@@ -474,17 +257,28 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     // A controller from a backup has old addresses and hosts, too.
     let in_force = context.trust();
     if (epoch, version) == (in_force.bundle().head().epoch, in_force.bundle().head().version) {
-        moves::note(context, pending, &mut files);
-        let targets = files.proxy_targets.iter().filter_map(|address| HostPort::parse(address).ok());
-        context.controller.enroll_proxy.set_targets(targets.collect());
-        if store_files(&config, &files, &bytes)? {
-            context.reloader.reload(context).await;
-        }
-        if lacks_host(context, &files.hosts) || is_short_lived(context, files.away_days) {
-            renew(context).await?;
-        }
+        follow_settings(context, &mut files, &bytes, pending).await?;
     }
     *fetched = Fetched { tag: files.tag, version, may_rest: rests && files.is_confirmed, ..Fetched::default() };
+    Ok(())
+}
+
+/// Acts on all that a response has beside its bundle: addresses, and the names and lifetime that the certificate should have.
+async fn follow_settings(
+    context: &Context,
+    files: &mut NodeFiles,
+    bundle: &[u8],
+    pending: &Move,
+) -> Result<(), EnrollError> {
+    moves::note(context, pending, files);
+    let targets = files.proxy_targets.iter().filter_map(|address| HostPort::parse(address).ok());
+    context.controller.enroll_proxy.set_targets(targets.collect());
+    if store_files(&context.config(), files, bundle)? {
+        context.reloader.reload(context).await;
+    }
+    if lacks_host(context, &files.hosts) || is_short_lived(context, files.away_days) {
+        renew(context).await?;
+    }
     Ok(())
 }
 
