@@ -82,7 +82,8 @@ fn advised(error: anyhow::Error) -> anyhow::Error {
         }
         Some(LoadError::TooLarge { .. }) => return usage(format!("{error:#}"), "choose a smaller one"),
         Some(LoadError::Silent { .. }) => {
-            "are both brokers up, may this tenant cross the edges between them, and may it publish below 'bench.'?"
+            "check that both brokers are up, that the edges between them allow this tenant, and that it may publish \
+             below 'bench.'"
         }
         Some(LoadError::Nats { .. }) => {
             "is this a port for NATS clients ('nats_port'), and does the certificate belong to this fabric?"

@@ -273,10 +273,10 @@ impl Buckets<'_> {
         Some(match error {
             BucketError::NoBucket(_) => format!("'{command} list' shows the buckets, and '{command} create' makes one"),
             BucketError::OriginAway(_) => {
-                "nothing is changed, and the mirror still answers reads; repeat the change when the link is up"
+                "nothing is changed, and the mirror still serves reads; repeat the change when the link is up"
                     .to_owned()
             }
-            BucketError::Incomplete { .. } => format!("'{command} info {bucket}' shows how far the mirror is"),
+            BucketError::Incomplete { .. } => format!("'{command} info {bucket}' shows the mirror's progress"),
             BucketError::Replaced(_) | BucketError::Changed(_) => "run the command again".to_owned(),
             BucketError::NoObject(_) | BucketError::Link { .. } => {
                 format!("'{command} list {bucket}' shows its objects")
@@ -284,8 +284,8 @@ impl Buckets<'_> {
             BucketError::Damaged { .. } => "put the object again, or delete it".to_owned(),
             BucketError::Stream(error) => match error.kind()? {
                 ErrorKind::StreamFull => format!(
-                    "each deletion leaves a marker that takes room, and '{command} compact {bucket}' removes the markers; \
-                     or raise the limit: {command} create {bucket} --update --max-bytes SIZE"
+                    "each deletion leaves a marker that uses space, and '{command} compact {bucket}' removes the \
+                     markers; or raise the limit: {command} create {bucket} --update --max-bytes SIZE"
                 ),
                 ErrorKind::MessageTooLarge => {
                     format!("'{command} info {bucket}' shows its limits; 'glocal object' stores large files")
@@ -296,7 +296,7 @@ impl Buckets<'_> {
                 }
                 ErrorKind::SealedStream => "the bucket is sealed; use another one".to_owned(),
                 ErrorKind::NoTtl => {
-                    format!("allow keys to expire, for good: {command} create {bucket} --update --marker-ttl 1s")
+                    format!("allow keys to expire (irreversible): {command} create {bucket} --update --marker-ttl 1s")
                 }
                 _ => return None,
             },
@@ -307,7 +307,9 @@ impl Buckets<'_> {
 
     fn advice_after_put(self, bucket: &str, cause: &BucketError) -> String {
         let general = match cause {
-            BucketError::Damaged { .. } => return "put it again; the bucket's --ttl must outlast the put".to_owned(),
+            BucketError::Damaged { .. } => {
+                return "put it again; the bucket's --ttl must be longer than the upload takes".to_owned();
+            }
             BucketError::Stream(error) => self.home.advice(error),
             _ => None,
         };

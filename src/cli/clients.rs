@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let error = anyhow::anyhow!("the controller cannot read the records of {unreadable}, so their state is unknown");
     Err(with_hint(
         error,
-        "a renewal of each writes its record again: 'glocal renew --force', or 'glocal enrol --force'",
+        "renew each of these clients to rewrite its record: 'glocal renew --force', or 'glocal enrol --force'",
     ))
 }
 

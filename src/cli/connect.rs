@@ -106,7 +106,7 @@ impl ConnectArgs {
         if self.key.as_deref().and_then(|key| key.to_str()).is_some_and(glocal_core::access::pem::looks_like_key) {
             return Err(usage(
                 "--key or GLOCAL_KEY holds a key instead of a path",
-                "save the key in a file, and name this file",
+                "save the key in a file, and pass that file's path",
             ));
         }
         let store = Store::open();
@@ -304,8 +304,8 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
              broker's bundle"
         }
         ConnectError::Refused { code, .. } if [Deny::Limit, Deny::Memory].iter().any(|full| full.code() == code) => {
-            "this broker has no room for another session of the tenant; use another one with --server, or run 'glocal sessions' on \
-             its machine"
+            "this broker has no capacity for another session of the tenant; use another one with --server, or run \
+             'glocal sessions' on its machine"
         }
         ConnectError::RefusedProtocol { .. } => {
             "this port does not speak glocal/1; clients dial broker_port, or with quic:// quic_port, which is usually one higher"

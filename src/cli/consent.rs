@@ -73,7 +73,7 @@ pub(crate) fn refused(hazards: &Hazards) -> anyhow::Error {
                 .to_owned()
         }
         Some(Hazard::LoneSite { tenant, site, home, .. }) => {
-            format!("connect {site} by edges that allow '{tenant}' to {home}, directly or over unconfined brokers")
+            format!("connect {site} to {home} with edges that allow '{tenant}', directly or through unconfined brokers")
         }
         Some(Hazard::Opens(_)) | None => "the line unlisted = \"deny\" keeps a tenant closed".to_owned(),
     };

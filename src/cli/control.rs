@@ -256,7 +256,7 @@ pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
         }
         ChangeError::Apply(ApplyError::Hazards(hazards)) => crate::consent::refused(&hazards),
         ChangeError::Plan(_) => {
-            with_hint(error.into(), "nothing was changed; line numbers count in the plan with this change")
+            with_hint(error.into(), "nothing was changed; line numbers refer to the plan with this change applied")
         }
         ChangeError::Apply(ApplyError::Conflicts(_)) => with_hint(error.into(), "nothing was changed"),
         ChangeError::File(_) | ChangeError::Apply(_) => {

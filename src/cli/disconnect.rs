@@ -102,7 +102,7 @@ async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Resu
             let Some(node) = &session.node else {
                 return Err(usage(
                     "a number alone does not say which broker is meant",
-                    "name the session as 'glocal sessions' does",
+                    "use the session's full name, as 'glocal sessions' prints it",
                 ));
             };
             let mut desk = inquirer.desk(tenant).await?;

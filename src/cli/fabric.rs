@@ -306,7 +306,7 @@ fn refused(error: &glocal_fabric::ApplyError) -> anyhow::Error {
         glocal_fabric::ApplyError::Conflicts(_) | glocal_fabric::ApplyError::NeedsRootKey(_) => {
             "nothing was written; existing files are never overwritten"
         }
-        glocal_fabric::ApplyError::HasController => "leave --out away, on the controller's machine",
+        glocal_fabric::ApplyError::HasController => "run the command without --out, on the controller's machine",
         glocal_fabric::ApplyError::Busy(_) => "wait until it has finished",
         _ => "apply again to continue where it stopped",
     };

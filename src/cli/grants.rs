@@ -19,10 +19,11 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
         }
         // The name itself has passed, and the reply subject was refused.
         Deny::CrossTenant if denied.subject != subject => {
-            "the grant for this name carries no answers; ask its owner for one with access = \"request\""
+            "the grant for this subject does not allow responses; ask its owner for one with access = \"request\""
         }
         Deny::CrossTenant => {
-            "this needs a valid grant of the other tenant, and a broker that serves both tenants; check the tenant's name, too"
+            "this needs a valid grant from the other tenant, and a broker that serves both tenants; check the \
+             tenant's name, too"
         }
         Deny::ConfinedTenant => {
             "connect to a broker outside the other tenant's sites, such as its home; docs/concepts/paths.md says what works at a site"
@@ -36,5 +37,7 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
 /// Returns the next step after a request to another tenant has had no answer.
 pub(crate) fn after_silence(owner: &str, subject: &str) -> String {
     let trace = shell_word(subject);
-    format!("{owner} may have received it, or has nothing that answers there; 'glocal trace {trace}' shows your grant")
+    format!(
+        "{owner} may have received it, or has no responder for this subject; 'glocal trace {trace}' shows your grant"
+    )
 }

@@ -168,7 +168,7 @@ impl Socket {
         let socket = self.clone();
         tokio::task::spawn_blocking(move || match socket.report(&request) {
             Err(error) if socket.is_too_old(&error) => {
-                Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this one"))
+                Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this release"))
             }
             answer => answer,
         })

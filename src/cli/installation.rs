@@ -86,7 +86,7 @@ pub(crate) fn refuse_unfinished_restore(dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     Err(anyhow::anyhow!("the restore into '{}' is not finished", dir.display()))
-        .hint("repeat 'glocal restore', which continues; or delete the directory")
+        .hint("repeat 'glocal restore' to finish it, or delete the directory")
 }
 
 /// Returns the flag that names the controller in this directory, or `None` if it has none.

@@ -100,7 +100,7 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             report::moved(&moved, &closed, home.json)
         }
         None if args.follow => report::followed(copied, home.json),
-        None => Err(with_hint(anyhow!("interrupted"), "run the same command again; it continues where it was")),
+        None => Err(with_hint(anyhow!("interrupted"), "run the same command again; it continues where it stopped")),
     }
 }
 
@@ -153,7 +153,7 @@ fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
     let hint = match error {
         MigrateError::Store { about, source } => return refused(home, &about, *source),
         MigrateError::Connection(_) | MigrateError::Interrupted(_) | MigrateError::PullEnded(_) => {
-            "check its address and its log. A new run continues where this one was"
+            "check its address and its log. A new run continues where this one stopped"
         }
         MigrateError::NoGreeting => "check its address; a server with 'handshake_first' needs --nats-tls-first",
         MigrateError::TooLong { .. } => {
@@ -162,9 +162,10 @@ fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
         MigrateError::TooLargeForLink { .. } => report::TOO_FAR,
         MigrateError::LinkLost(_) => "check the logs of both servers, and run this against the one that has the stream",
         MigrateError::Tls(_) => {
-            "--nats-ca names the server's CA or its self-signed certificate, and --nats-cert and --nats-key a certificate that it accepts"
+            "pass the server's CA or its self-signed certificate as --nats-ca, and a client certificate that it \
+             accepts as --nats-cert and --nats-key"
         }
-        MigrateError::NoTls => "use nats:// without the flags for TLS, or turn on TLS at the server",
+        MigrateError::NoTls => "use nats:// without the TLS flags, or turn on TLS at the server",
         MigrateError::Login(_) => "check --nats-user and --nats-password-file, --nats-token-file, or --nats-creds",
         MigrateError::Refused(_) => {
             "the user must be allowed to publish to '$JS.API.>', and to subscribe to '_INBOX.>'"

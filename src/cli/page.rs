@@ -67,7 +67,8 @@ fn tunnel_advice(address: SocketAddr) -> String {
         format!("from another machine, first run: {tunnel}")
     } else {
         format!(
-            "the page is not encrypted; from another machine, run '{tunnel}', and use localhost:{port} in the address"
+            "the dashboard is not encrypted; from another machine, run '{tunnel}', and use localhost:{port} in the \
+             address"
         )
     }
 }

@@ -95,7 +95,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let listener =
             TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen));
         let listener = listener
-            .hint("choose another port with --listen; a broker or nats-server on this machine may have this one")?;
+            .hint("choose another port with --listen; a broker or nats-server on this machine may be using this one")?;
         let address = listener.local_addr()?;
         let agent = [Some(&identity.tenant), identity.region.as_ref(), identity.agent.as_ref()];
         let agent = agent.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("/");

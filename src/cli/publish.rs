@@ -40,7 +40,7 @@ If a broker is unreachable, the reachable subscribers still get every message. T
 a message has missed its stream or all its subscribers. Otherwise the command prints a warning.";
 
 const MAY_ARRIVE: &str =
-    "messages that were sent may have arrived, or may still arrive; a repetition can deliver them twice";
+    "messages that were sent may have arrived, or may still arrive; publishing them again can deliver them twice";
 
 /// Number of messages between two checks for refusals.
 const LOOK_EVERY: u64 = 256;

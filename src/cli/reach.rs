@@ -36,7 +36,7 @@ impl Reporter {
             Err(_) if wait.wait.is_none() => Ok(None),
             Err(error) => {
                 let error = anyhow::anyhow!("--wait needs a controller that reports on its brokers: {error}");
-                Err(with_hint(error, "nothing was changed; leave the flag out, or ask the operator"))
+                Err(with_hint(error, "nothing was changed; omit the flag, or ask the operator"))
             }
         }
     }

@@ -117,7 +117,7 @@ impl<'s> Request<'s> {
         let cause =
             format!("{error}{cut}; it may wait in a queue, such as that of a stored MQTT session, and arrive later");
         let foreign = grants::owner(client, &args.subject).map(|owner| grants::after_silence(owner, &args.subject));
-        let hint = "repeat it only if it may be carried out twice; for a slow service, set a longer --timeout";
+        let hint = "retry only if the request is safe to process twice; for a slow service, set a longer --timeout";
         outcome_unknown("the request", cause, foreign.as_deref().unwrap_or(hint))
     }
 
@@ -179,7 +179,8 @@ fn advised(client: &Client, Args { subject, .. }: &Args, error: RequestError) ->
     }
     let hint = match &error {
         RequestError::NoResponders(_) => {
-            "start a service of the same tenant with 'glocal reply'; that of another tenant is T.<tenant>.live.<name>"
+            "start a service of the same tenant with 'glocal reply'; another tenant's service has the subject \
+             T.<tenant>.live.<name>"
         }
         RequestError::Denied(_) => "'glocal whoami' shows the identity that the broker sees",
         _ => return error.into(),

@@ -29,8 +29,9 @@ pub(super) fn tell(reason: &str) {
 pub(super) fn advised(error: EnrollError) -> anyhow::Error {
     let hint = match &error {
         _ if error.obstacle().is_some_and(DialError::is_of_proxy) => {
-            "a join takes --proxy http://USER@HOST:PORT with --proxy-password-file FILE, or --proxy none; other commands use the \
-             proxy in 'glocal context show'"
+            "a join takes --proxy http://USER@HOST:PORT with --proxy-password-file FILE, or --proxy none; other \
+             commands use the proxy in 'glocal context show'. A site's enrolment proxy allows only the hub, and \
+             allows a new hub address only after the site has reached it"
         }
         EnrollError::Unreachable { address, .. } if glocal_fabric::plan::loopback(address.host()).is_some() => {
             "check that the controller runs; with a loopback address, it must be on this machine"
@@ -41,7 +42,8 @@ pub(super) fn advised(error: EnrollError) -> anyhow::Error {
         }
         EnrollError::NoAnswer { .. } | EnrollError::NotReady(_) => "run the same command again",
         EnrollError::Untrusted { .. } => {
-            "another server or fabric may be at this address, or a proxy that ends TLS; a token from before a rekey fails like this, too"
+            "another server or fabric may be at this address, or a proxy that terminates TLS; a token from before a \
+             rekey fails like this, too"
         }
         _ => return error.into(),
     };

@@ -94,8 +94,8 @@ impl Sealing {
 fn unknown_recipient(name: &str, error: EnrollError) -> anyhow::Error {
     let hint = match error {
         EnrollError::Refused(_) => {
-            "check the name. A client that joined before 0.4.0 is known after its 'glocal renew --force'. \
-             For clients of an own CA or another tenant, give --to a certificate file"
+            "check the name. A client that joined before 0.4.0 is known after its 'glocal renew --force'. For a \
+             client of a tenant's own CA, or of another tenant, give --to a certificate file"
         }
         _ => "give --to the recipient's certificate file, such as ./anna.pem",
     };
@@ -148,7 +148,7 @@ pub(crate) fn require_opening_key(sealer: &Sealer) -> anyhow::Result<()> {
     if sealer.can_open() {
         return Ok(());
     }
-    Err(OpenError::KeyKind).hint("get a certificate for a key of P-256")
+    Err(OpenError::KeyKind).hint("get a certificate for a P-256 key")
 }
 
 /// Warns of a message that the command skips.
@@ -161,7 +161,9 @@ pub(crate) fn refused(about: &str, error: &OpenError) -> anyhow::Error {
     let refusal = anyhow!("{about} is refused: {error}");
     match error {
         OpenError::Sender(_) => with_hint(refusal, "to trust this sender, give --signed-by its certificate file"),
-        OpenError::NotARecipient => with_hint(refusal, "use the context of a recipient, with its key of that time"),
+        OpenError::NotARecipient => {
+            with_hint(refusal, "use the context of a recipient, with the key that it had when the message was sealed")
+        }
         _ => refusal,
     }
 }

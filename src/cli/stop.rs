@@ -72,7 +72,7 @@ async fn process_of(installation: &Installation) -> anyhow::Result<Option<Pid>> 
         }
         if Instant::now() > deadline {
             let error = anyhow::anyhow!("a process holds the lock of '{dir}', but has no socket there");
-            return Err(error).hint("if the socket was deleted, end the process 'glocal run' with 'kill'");
+            return Err(error).hint("if the socket was deleted, stop the process 'glocal run' with 'kill'");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -112,7 +112,7 @@ fn await_end(pid: Pid) -> anyhow::Result<()> {
         }
         if Instant::now() > deadline {
             let error = anyhow::anyhow!("the broker still runs after {} s", STOP_TIMEOUT.as_secs());
-            return Err(error).hint(format!("'kill {pid}' ends it at once"));
+            return Err(error).hint(format!("'kill {pid}' stops it at once"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -37,6 +37,6 @@ impl KeyArgs {
     /// Returns the key of an existing backup.
     pub(super) fn read(&self) -> anyhow::Result<Keys> {
         let missing = || anyhow!("the key file {} is missing", self.key_file.clone().unwrap_or_default().display());
-        self.find()?.ok_or_else(missing).hint("name the key with which the backup was made")
+        self.find()?.ok_or_else(missing).hint("pass the key file that the backup was made with")
     }
 }

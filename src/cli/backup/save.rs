@@ -132,7 +132,7 @@ fn create_key(args: &Args, shelf: Option<&Shelf>) -> anyhow::Result<Keys> {
     let file = args.key.key_file.as_deref().context("a backup needs a key")?;
     if !shelf.map(Shelf::backups).transpose()?.unwrap_or_default().is_empty() {
         return Err(anyhow!("the key file {} is missing, but '{}' has backups", file.display(), args.to.display()))
-            .hint("name their key; or, to begin with a new key, name another directory");
+            .hint("pass the key file of those backups; or, to start with a new key, use another directory");
     }
     let key = Keys::create(file)?;
     note(&format!(

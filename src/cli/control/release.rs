@@ -67,7 +67,7 @@ impl Control {
         let has_fleet_rules = plan.rules.iter().any(|(_, rule)| rule.is_for_fleet());
         let Some(unknown) = first_unknown(&version, &text.parse()?, has_fleet_rules) else { return Ok(()) };
         let error = anyhow::anyhow!("the controller still runs {version}, which does not know {unknown}");
-        Err(with_hint(error, "nothing was changed; restart the controller with this program, and try again"))
+        Err(with_hint(error, "nothing was changed; restart the controller with this binary, and try again"))
     }
 }
 

@@ -150,7 +150,7 @@ fn stores(reach: &Reach, tenant: &str, at: Option<String>) -> anyhow::Result<Vec
     stores.sort();
     stores.dedup();
     if stores.is_empty() {
-        let hint = "'glocal sessions' lists its sessions in memory, and 'glocal disconnect SESSION' ends one";
+        let hint = "'glocal sessions' lists its sessions in memory, and 'glocal disconnect SESSION' closes one";
         return Err(with_hint(anyhow!("'{tenant}' has no stored sessions"), hint));
     }
     let Some(at) = at else { return Ok(stores) };
@@ -214,7 +214,8 @@ fn no_session(name: &str, selection: &Selection, outcome: &Outcome, is_local: bo
 fn unconfirmed(silent: &[Silent]) -> anyhow::Error {
     let lines: Vec<_> =
         silent.iter().map(|Silent { node, reason }| format!("{node} may still have such sessions: {reason}")).collect();
-    let hint = "repeat the command later or on that broker's machine, after its upgrade if it is older; --at asks one store alone";
+    let hint = "repeat the command later or on that broker's machine; upgrade an older broker first; --at selects a \
+                single store";
     with_hint(anyhow!(lines.join("\n")), hint)
 }
 

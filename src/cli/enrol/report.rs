@@ -56,7 +56,7 @@ impl Report {
         if !self.counts.is_empty() {
             let sums = Vec::from_iter(self.counts.iter().map(|(result, count)| format!("{count} {result}")));
             note(&format!("{}: {}", counted(self.devices, "device"), sums.join(", ")));
-            result.hint("remove the cause, and run the same command again; it goes on with the other devices")?;
+            result.hint("remove the cause, and run the same command again; it continues with the other devices")?;
         } else {
             result?;
         }

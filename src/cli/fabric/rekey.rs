@@ -215,7 +215,7 @@ fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<
     let failed = || format!("--new-root-key: '{}'", file.display());
     let folder = |path: &Path| std::path::absolute(path).ok()?.parent()?.canonicalize().ok();
     if folder(file).is_some() && folder(file) == folder(&control.directory.path(ROOT_KEY)) {
-        return Err(usage(format!("{} is in the controller's directory", failed()), "leave the flag out"));
+        return Err(usage(format!("{} is in the controller's directory", failed()), "omit the flag"));
     }
     if !file.exists() {
         glocal_files::create(file, pki::new_key()?.serialize_pem().as_bytes(), glocal_files::SECRET)

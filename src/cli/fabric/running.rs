@@ -316,7 +316,7 @@ fn confirm(lost: &[String]) -> anyhow::Result<()> {
     if is_interactive() && agrees("Go on?")? {
         return Ok(());
     }
-    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to go on"))
+    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to continue"))
 }
 
 pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {

@@ -97,8 +97,8 @@ impl DatabaseArgs {
             }),
             (None, false) => Err(usage(
                 "TLS to the database needs --database-ca",
-                "name the file with the CA of its certificate, or add ?sslrootcert=system to the URL for a public CA; on this \
-                 machine, ?host=/run/postgresql or ?sslmode=disable needs no TLS",
+                "pass the file of the CA that issued the database's certificate, or add ?sslrootcert=system to the \
+                 URL for a public CA; on this machine, ?host=/run/postgresql or ?sslmode=disable needs no TLS",
             )),
         }
     }

@@ -56,10 +56,11 @@ impl Inquirer {
             Err(SubscribeError::Denied(denied)) => {
                 let hint = match (prefix.is_empty(), session.role.as_str()) {
                     (true, _) => {
-                        "this client may get no answers; use the context of an administrator, who can also trace for it with --as"
+                        "this client is not allowed to receive responses; use the context of an administrator, who \
+                         can also trace for it with --as"
                     }
                     (false, _) if denied.code == Deny::SealedElsewhere.code() => {
-                        "connect to one of its members, which the plan lists as its 'sealed_at'"
+                        "connect to one of the tenant's member brokers, which the plan lists in 'sealed_at'"
                     }
                     (false, _) if denied.code == Deny::ConfinedTenant.code() => {
                         "connect to a broker outside its sites, such as its home"

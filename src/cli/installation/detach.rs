@@ -51,7 +51,7 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
         installation.refuse_waiting()?;
         let error = anyhow::anyhow!("the broker is not ready after {} s, and keeps trying", START_TIMEOUT.as_secs());
         return Err(error).hint(format!(
-            "'glocal status{}' and {log_name} have the reason; '{stop}' ends the broker",
+            "'glocal status{}' and {log_name} show the reason; '{stop}' stops the broker",
             installation.flag()
         ));
     }

@@ -14,8 +14,9 @@ use crate::output::{complain, counted, escape, note, print};
 use crate::stream::show_size;
 
 /// Next step for a stream whose messages may be too large for the link between two servers.
-pub(super) const TOO_FAR: &str = "run this against the server that has the stream. Or promise with --nats-largest-message that no \
-    message has more than 70 % of that max_payload; with the stream's allow_direct, it may have 2 KiB less than all of it";
+pub(super) const TOO_FAR: &str = "run this against the server that has the stream. Or declare with \
+                                  --nats-largest-message that no message exceeds 70 % of that max_payload; if the \
+                                  stream has allow_direct, the limit is max_payload minus 2 KiB";
 /// Reason why the server's own streams stay.
 const LEFT_OUT: &str = "left out; sessions and retained messages of MQTT do not move";
 /// Time between two lines of progress in a log.
@@ -179,8 +180,8 @@ pub(super) fn moved(streams: &[Moved], closed: &[String], is_json: bool) -> anyh
     if behind.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    let hint = "no migration changes an open stream: stop these publishers, and publish their messages again; or delete the stream here, \
-                and migrate it again";
+    let hint = "a migration never changes an open stream: stop these publishers, and publish their messages again; or \
+                delete the stream here, and migrate it again";
     Err(with_hint(anyhow!(behind.join("\n")), hint))
 }
 

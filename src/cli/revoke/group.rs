@@ -193,8 +193,8 @@ fn require_whole(found: &Found) -> anyhow::Result<()> {
     if lines.is_empty() {
         return Ok(());
     }
-    let hint = "further clients may belong to this group, and still work; revoke each that you doubt with --agent, or give it a \
-                new key with 'glocal enrol --replace'";
+    let hint = "more clients may belong to this group, and can still connect; revoke each suspect client with \
+                --agent, or give it a new key with 'glocal enrol --replace'";
     Err(with_hint(anyhow!(lines.join("\n")), hint))
 }
 

@@ -62,7 +62,10 @@ impl List {
         if critical > 0 {
             let at_least = if critical == self.problems.len() && self.omitted > 0 { "at least " } else { "" };
             let error = anyhow!("the check has found {at_least}{}", counted(critical, "critical problem"));
-            return Err(with_hint(error, "the list begins with the worst one, and each has its next step"));
+            return Err(with_hint(
+                error,
+                "the most severe problem is listed first, and each problem names its next step",
+            ));
         }
         match self.summary.map_or(0, |summary| summary.awaited) {
             0 => Ok(()),

@@ -45,7 +45,7 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
     let Some(Refused(Refusal { error: text, code })) = error.downcast_ref() else { return error };
     let hint = match code {
         Some(RefusalCode::Unreachable) => {
-            "'glocal status --all' shows its last call and the problems that it has last reported"
+            "'glocal status --all' shows its last contact with the controller, and the problems that it last reported"
         }
         Some(RefusalCode::TooOld) => "upgrade it; until then, 'glocal status --all' shows the problems that it reports",
         Some(RefusalCode::UnknownRequest) => "the controller runs an earlier release; restart it after the upgrade",

@@ -47,8 +47,10 @@ impl Choice {
             [one] => (*one).to_owned(),
             [] => {
                 let word = shell_word(&stream);
-                let hint =
-                    format!("'glocal stream get' needs none; to make one: glocal stream create {word} --consumer NAME");
+                let hint = format!(
+                    "'glocal stream get' reads without a consumer; to create one: \
+                     glocal stream create {word} --consumer NAME"
+                );
                 return Err(with_hint(anyhow!("stream {stream} has no consumer"), hint));
             }
             all => {
@@ -117,7 +119,7 @@ pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> 
     if is_noticeable && answer.pause_remaining.is_none() {
         let error =
             anyhow!("{title} is not paused, because the clock of {} is past the end of the pause", home.store());
-        return Err(with_hint(error, "set the clock that is wrong, or pause without --for"));
+        return Err(with_hint(error, "correct the clock that is wrong, or pause without --for"));
     }
     home.say(answer.json(), &format!("{title} is {}", state(answer.pause_remaining)))
 }

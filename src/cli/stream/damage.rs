@@ -13,8 +13,8 @@ pub(super) async fn advised(home: &Home, stream: &str, which: &Value, error: Str
     let found = if is_damage(&error) { Box::pin(locate(home, stream, which)).await } else { None };
     let Some(seq) = found else { return home.advised(stream, error) };
     let hint = format!(
-        "--from {} reads on, and 'glocal stream delete {} --message {seq}' removes it; the operator finds the cause with \
-         'glocal stream check'",
+        "--from {} skips the message, and 'glocal stream delete {} --message {seq}' removes it; the operator finds \
+         the cause with 'glocal stream check'",
         seq.saturating_add(1),
         shell_word(stream)
     );

@@ -336,7 +336,7 @@ pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
         ) => Some(
             "the connection to the broker was lost, and this request was not sent; run the command again from here",
         ),
-        StreamError::Malformed => Some("another service answers on this subject; give the stream subjects of its own"),
+        StreamError::Malformed => Some("another service responds on this subject; give the stream subjects of its own"),
         _ => advice_for(error.kind()?),
     }
 }
@@ -352,14 +352,14 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
             "'glocal stream info' shows the first and the last sequence"
         }
         K::ResourceLimits | K::TooManyConsumers | K::TooManyStreams => {
-            "'glocal stream usage' shows the quotas; make room, or ask the operator to raise them"
+            "'glocal stream usage' shows the quotas; delete what you do not need, or ask the operator to raise them"
         }
         K::NotPermitted => "the tenant's rules must allow this to your client; 'glocal whoami' shows its identity",
         K::Damaged => "the operator finds the cause with 'glocal stream check'",
         K::Unavailable => "try again later; the log and /readyz of the home tell the operator the cause",
         K::NoStorage => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
         K::MessageTooLarge => "raise the stream's max_msg_size, or send a smaller message",
-        K::BackoffTooLong => "--deliveries must be at least the number of times in --lease",
+        K::BackoffTooLong => "--deliveries must be at least the number of durations in --lease",
         K::AboveRate => "try again later, or ask the operator to raise the tenant's rates",
         K::NoSchedules => {
             "the stream needs allow_msg_schedules, which 'glocal stream create' gives new streams, and no 'schedules = false' in \
@@ -376,12 +376,12 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
         }
         K::UnknownSite => "check --site and GLOCAL_SITE; the operator lists the sites with 'glocal fabric tenants'",
         K::WrongSite => {
-            "nothing is stored: a site takes the messages that enter at its own broker and fit one of its streams, and all others \
-             go home"
+            "nothing is stored: a site stores only messages that are published at its own broker and match one of its \
+             streams; all others go to the home"
         }
-        K::MirrorFixed => "a mirror keeps its origin; delete it and create it again",
+        K::MirrorFixed => "a mirror's origin cannot be changed; delete it and create it again",
         K::MirrorWithSubjects | K::MirrorWithSources => {
-            "a mirror has no other input; --source collects beside other inputs"
+            "a mirror cannot have subjects or sources; use --source to combine an origin with other inputs"
         }
         K::StaleDelivery => "set a longer lease with 'glocal stream create --update --lease'",
         _ => return None,

@@ -138,7 +138,7 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
         key = Some(drawn);
     }
     if file.exists() {
-        return Err(anyhow!("{} exists", file.display())).hint("an export replaces no file; use another name");
+        return Err(anyhow!("{} exists", file.display())).hint("an export never overwrites a file; use another name");
     }
 
     let draft = Draft::begin(&file, SECRET).with_context(|| name(&file))?;

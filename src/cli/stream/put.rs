@@ -243,7 +243,7 @@ async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: St
             Ok(_) => home.advised(about, error),
         },
         StreamError::Request(error) if may_have_arrived(&error) => {
-            let hint = "the message may be stored, if a stream has this subject; with --id, a repetition is safe";
+            let hint = "the message may be stored, if a stream has this subject; with --id, a retry is safe";
             outcome_unknown(about, error, hint)
         }
         _ => home.advised(about, error),
@@ -256,7 +256,7 @@ fn advised_under_grant(home: &Home, about: &str, subject: &str, error: &RequestE
     match error {
         RequestError::NoResponders(_) => {
             let error = anyhow!("{about}: the streams of {owner} are out of reach");
-            Some(with_hint(error, "nothing is stored; repeat it later"))
+            Some(with_hint(error, "nothing is stored; try again later"))
         }
         RequestError::Denied(denied) => {
             Some(with_hint(anyhow!("{about}: {error}"), grants::after_refusal(subject, denied)?))

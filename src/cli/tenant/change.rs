@@ -68,7 +68,7 @@ impl Change<'_> {
             let error = anyhow!("{}: the file states nothing", file.display());
             return Err(with_hint(
                 error,
-                "nothing was changed; to end all rules, write the line: unlisted = \"allow\"",
+                "nothing was changed; to remove all rules, write the line: unlisted = \"allow\"",
             ));
         }
         // A file with nothing but streams leaves the rules alone, and needs no administrator.
@@ -317,5 +317,5 @@ fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
     if (losses.is_empty() && opening.is_none()) || (is_interactive() && agrees("Go on?")?) {
         return Ok(());
     }
-    Err(with_hint(anyhow!("nothing was changed"), "pass --yes to go on"))
+    Err(with_hint(anyhow!("nothing was changed"), "pass --yes to continue"))
 }

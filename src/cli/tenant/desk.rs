@@ -91,7 +91,7 @@ impl Desk {
             let error = anyhow::anyhow!(
                 "the broker that signs the rules has a release before 0.9.0, which ignores confine_sites"
             );
-            return Err(with_hint(error, "nothing was changed; ask the operator to upgrade it, or remove the key"));
+            return Err(with_hint(error, "nothing was changed; ask the operator to upgrade it, or remove the setting"));
         }
         Ok(())
     }
@@ -109,7 +109,10 @@ impl Desk {
         let away = cuts.iter().filter(|cut| cut.is_down).flat_map(|cut| &cut.behind);
         let Some(broker) = old.chain(away).next() else { return Ok(()) };
         let error = anyhow::anyhow!("{} has not confirmed that it knows rules for fleets", escape(broker.as_bytes()));
-        Err(with_hint(error, "all brokers of the tenant must be upgraded, and in reach for its first such rule"))
+        Err(with_hint(
+            error,
+            "all brokers of the tenant must be upgraded, and must be reachable when you add its first such rule",
+        ))
     }
 
     /// Sends a signed request to the re-signer.

@@ -101,7 +101,8 @@ pub(super) fn tell_done<'s>(steps: impl Iterator<Item = &'s Step>) {
 
 async fn make_together(home: &Home, steps: &[Step], made: &mut Vec<usize>) -> anyhow::Result<()> {
     let answer = send_set(home, steps, true).await.map_err(|error| {
-        let repeat = "the home may have made some of the changes: 'glocal tenant diff' shows the rest, and the same command makes it";
+        let repeat = "the home may have made some of the changes: 'glocal tenant diff' shows the rest; run the same \
+                      command again to apply them";
         let error = home.advised("the changes of the streams", error);
         rehint(error, |hint| Some(hint.map_or_else(|| repeat.to_owned(), |hint| format!("{hint}; {repeat}"))))
     })?;
@@ -246,11 +247,11 @@ const fn advice(kind: ErrorKind) -> Option<&'static str> {
             "'glocal stream usage' shows the quotas, which the operator can raise"
         }
         ErrorKind::QueueNotUnique | ErrorKind::QueueFilterNotUnique => {
-            "each consumer of a queue needs subjects of its own, also one that the file leaves out"
+            "each consumer of a queue needs subjects of its own, including consumers that are not in the file"
         }
         ErrorKind::BackoffTooLong => "deliveries must be at least the number of leases",
-        ErrorKind::MirrorFixed => "a mirror keeps its origin, so choose another name",
-        ErrorKind::NotPermitted => "the rules in force count, not those of the file",
+        ErrorKind::MirrorFixed => "a mirror's origin cannot be changed, so choose another name",
+        ErrorKind::NotPermitted => "your permissions come from the current rules, not from the rules in the file",
         _ => return None,
     })
 }

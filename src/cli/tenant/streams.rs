@@ -33,7 +33,7 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
         let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
         return Err(with_hint(
             error,
-            "nothing was changed; remove the key, or ask the operator to upgrade the home to 0.9.0",
+            "nothing was changed; remove the setting, or ask the operator to upgrade the home to 0.9.0",
         ));
     }
     if declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.quarantine_bytes > Some(0)) {

@@ -126,7 +126,8 @@ impl<'d> Drain<'d> {
         if poll(PATIENCE, || lacking().is_empty()) {
             return Ok(());
         }
-        let hint = "the site is removed, but stores again until the change arrives; 'glocal fabric add site' brings such messages back";
+        let hint = "the site is removed, but its broker stores messages again until it gets the change; \
+                    'glocal fabric add site' recovers those messages";
         Err(with_hint(anyhow!(lacking().join("\n")), hint))
     }
 
@@ -137,7 +138,7 @@ impl<'d> Drain<'d> {
             return Ok(());
         }
         let hint =
-            format!("{state}; remove the cause and run the command again, or give these messages up with --force");
+            format!("{state}; remove the cause and run the command again, or abandon these messages with --force");
         Err(with_hint(anyhow!("messages may be left at a site"), hint))
     }
 

@@ -39,8 +39,8 @@ pub(crate) async fn screen(State(context): State<Context>, request: Request, nex
         return refuse(&context, error.status(), &error.to_string());
     }
     if is_from_browser(request.headers()) && !names_own_host(&request) {
-        let text = "a browser gets answers only at localhost and at this broker's IP address; use an SSH tunnel, or let \
-                    the proxy send that address as 'Host'";
+        let text = "a browser gets responses only at localhost and at this broker's IP address; use an SSH tunnel, or \
+                    let the proxy send that address as 'Host'";
         return refuse(&context, StatusCode::FORBIDDEN, text);
     }
     next.run(request).await
@@ -51,10 +51,11 @@ pub(super) async fn require_own_origin(State(context): State<Context>, request: 
     let host = text_of(request.headers(), header::HOST);
     let origin = request.headers().get(header::ORIGIN);
     let mut response = if !names_own_host(&request) {
-        let text = "the page answers only at localhost and at the address that 'glocal page' prints; use an SSH tunnel";
+        let text =
+            "the dashboard responds only at localhost and at the address that 'glocal page' prints; use an SSH tunnel";
         refuse(&context, StatusCode::FORBIDDEN, text)
     } else if origin.is_some_and(|origin| origin.as_bytes().strip_prefix(b"http://") != Some(host.as_bytes())) {
-        refuse(&context, StatusCode::FORBIDDEN, "the page does not answer other origins")
+        refuse(&context, StatusCode::FORBIDDEN, "the dashboard does not respond to other origins")
     } else {
         next.run(request).await
     };

@@ -50,5 +50,5 @@ fn rows(context: &Context) -> Result<Vec<ReportRow>, String> {
     let question =
         Question { from, to, today, by: By::Tenant, only: None, removals, expected: BTreeSet::new(), planned: None };
     let report = report(&context.config().state_dir, &context.shared.node, question);
-    Ok(report.map_err(|error| format!("the records of usage cannot be read: {error}"))?.rows)
+    Ok(report.map_err(|error| format!("the usage records cannot be read: {error}"))?.rows)
 }

@@ -42,8 +42,8 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
 
 fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
     let first = brokers.first()?;
-    let cause = "It has stopped calling this controller, so its state is not known, and it may miss changes. Does it run? \
-                 Can it reach the controller's port?";
+    let cause = "It has stopped contacting this controller, so its state is unknown, and it may miss changes. Check \
+                 that it runs and can reach the controller's port.";
     let problem = entry(brokers, Level::Critical, Reason::BrokerSilent, ["is silent", "are silent"], cause);
     let since_s = brokers.iter().map(|of| of.last_call_s).min().flatten();
     let since = since_s.map_or_else(|| "since its start".to_owned(), |s| format!("for {}", span(s)));
@@ -82,7 +82,7 @@ fn away(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
 
 fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     brokers.first()?;
-    let cause = "The state there is not known yet. This ends within seconds after a start.";
+    let cause = "The state there is not known yet. This clears within seconds after a start.";
     let problem =
         entry(brokers, Level::Warning, Reason::BrokerAwaited, ["has not reported yet", "have not reported yet"], cause);
     Some(Problem { command: facts.ask("status").command, place: None, ..problem })
@@ -92,7 +92,7 @@ fn cut_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
     brokers.first()?;
     let omitted: u64 = brokers.iter().map(|of| u64::from(of.omitted)).sum();
     let [one, many] = ["reports", "report"].map(|verb| format!("{verb} {omitted} more"));
-    let cause = "A report has only the worst problems. Run 'glocal status' there.";
+    let cause = "A report contains only the most severe problems. Run 'glocal status' there.";
     Some(entry(brokers, Level::Warning, Reason::ReportCut, [&one, &many], cause))
 }
 

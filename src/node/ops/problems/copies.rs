@@ -44,24 +44,25 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     }
     let is_overdue = copy.silent_ms.unwrap_or(facts.uptime_ms) >= STALLED_MS.max(facts.grace.fabric_ms);
     let stalled =
-        ("is stalled", "It catches up by itself when the origin answers again. Look at the edges on the way.");
+        ("is stalled", "It catches up by itself when the origin responds again. Check the edges on the path.");
     let (is_failure, (what, advice)) = match copy.state {
         CopyState::Quiet => return None,
         CopyState::Current | CopyState::Copying | CopyState::Connecting if !is_stalled => return None,
         CopyState::Current | CopyState::Copying | CopyState::Connecting => (false, stalled),
         // A lost broker has a problem of its own. Otherwise no edge on the way carries the tenant.
         CopyState::Unreachable => (lost.is_none() && is_overdue, stalled),
-        CopyState::Missing => {
-            (is_not_taken(facts, owner, copy), ("finds no origin", "Create the origin, or remove the copy."))
-        }
+        CopyState::Missing => (
+            is_not_taken(facts, owner, copy),
+            ("finds no origin", "Create the origin, or remove the source or mirror."),
+        ),
         // A full quota or disk has a problem of its own, and the stream's own limit is meant to hold messages back.
         CopyState::Full => {
-            (false, ("has no room", "Purge the stream, or raise its limit or the quota. The copy then goes on."))
+            (false, ("has no room", "Purge the stream, or raise its limit or the quota. Replication then continues."))
         }
         CopyState::Refused => {
-            (true, ("is refused", "The messages wait at the origin, and follow when the cause is removed."))
+            (true, ("is refused", "The messages wait at the origin, and are replicated when the cause is removed."))
         }
-        CopyState::Loop => (true, ("copies itself", "Remove one of the copies in the loop.")),
+        CopyState::Loop => (true, ("copies itself", "Remove one source or mirror from the loop.")),
         CopyState::Failed => (true, ("has failed", "Run 'glocal stream check' at both ends.")),
     };
     let cause = copy.error.as_ref().map_or_else(|| advice.to_owned(), |error| format!("Cause: {error}. {advice}"));
@@ -101,8 +102,7 @@ fn missed(owner: &Owner, copy: &CopyReport, idle_ms: Option<u64>) -> Option<Prob
         Some(_) => Level::Warning,
         None => Level::Note,
     };
-    let cause =
-        "They were gone before they were copied. Raise the origin's limits, so that its messages outlast a cut.";
+    let cause = "They were deleted before they were replicated. Raise the origin's limits to cover the longest outage.";
     let problem = about(owner, copy, level, Reason::CopyMissed, "has missed messages", cause);
     let title = format!("{} has missed {}", subject(owner, copy), counted(copy.missed, "message"));
     Some(Problem { last_s: idle_ms.map(|ms| ms / 1000), ..problem.title(title) })
@@ -111,8 +111,7 @@ fn missed(owner: &Owner, copy: &CopyReport, idle_ms: Option<u64>) -> Option<Prob
 fn maybe_missed(owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     let count = Some(copy.maybe_missed).filter(|count| *count > 0)?;
     let what = format!("may have missed {}", counted(count, "message"));
-    let cause =
-        "The origin deleted them while it had no count for this copy, so they may not have matched its filters.";
+    let cause = "The origin deleted them, and cannot tell whether they matched the filters of this source or mirror.";
     Some(about(owner, copy, Level::Note, Reason::CopyMissed, &what, cause))
 }
 

@@ -29,7 +29,7 @@ fn clock(facts: &Facts) -> Option<Problem> {
 fn restored_clock(facts: &Facts) -> Option<Problem> {
     let clock = facts.restored_clock?;
     let title = format!("The clock is not synchronised since it was restored to {} at boot", clock.restored);
-    let cause = "It lacks the time for which the machine was off, so messages get early times, and expiry runs late. \
+    let cause = "It is behind by the time that the machine was off, so messages get early timestamps and expire late. \
                  Set the clock, or let it reach a time server.";
     let step = Step::shell("timedatectl".to_owned());
     let problem = Problem::new(Level::Warning, Reason::ClockUnsynchronised, title, cause, step);

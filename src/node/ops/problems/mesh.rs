@@ -71,7 +71,8 @@ fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
     let level = level_of_congestion(facts, full_ms);
     let title = format!("Edge {} to {} is full", edge.name, edge.peer);
     let cause = format!(
-        "Most of the waiting bytes are of {tenant}. The link is congested, or a cap is too low. Other tenants keep their shares."
+        "Most of the queued bytes belong to {tenant}. The link is congested, or a cap is too low. Other tenants keep \
+         their shares."
     );
     let step = facts.ask(&format!("edges --tenant {tenant}"));
     Problem::new(level, Reason::EdgeFull, title, cause, step).tenant(tenant).since(Some(full_ms / 1000))
@@ -88,7 +89,7 @@ fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
         _ => [std::slice::from_ref(first_edge), further_edges.as_slice()].concat().join(" or "),
     };
     let title = format!("Messages of {tenant} for {target} are delayed");
-    let cause = format!("That broker is in reach. Probably edge {suspects} is full, or a receiver there is slow.");
+    let cause = format!("That broker is reachable. Probably edge {suspects} is full, or a receiver there is slow.");
     let step = facts.ask(&format!("edges --tenant {tenant}"));
     Some(Problem::new(level_of_congestion(facts, *waited_ms), Reason::PathSlow, title, cause, step).tenant(tenant))
 }
@@ -121,7 +122,8 @@ fn far_brokers(facts: &Facts) -> Option<Problem> {
     };
     let title = format!("{} cannot be reached", counted(lost.names.len() as u64, "broker"));
     let cause = format!(
-        "No path of working edges leads to {lost}. The map shows where it ends. A broker with a token may not have joined yet."
+        "No path of working edges leads to {lost}. The dashboard's map shows where the path breaks. A broker with a \
+         token may not have joined yet."
     );
     Some(Problem::new(level, Reason::BrokerCutOff, title, cause, facts.ask("routes")))
 }
@@ -129,8 +131,9 @@ fn far_brokers(facts: &Facts) -> Option<Problem> {
 fn far_edge(facts: &Facts, KnownEdge { name, ends: [one, other], .. }: &KnownEdge) -> Problem {
     // With a controller, the two ends report it.
     let level = if facts.standing == Standing::Alone && !facts.is_starting() { Level::Warning } else { Level::Note };
-    let cause =
-        format!("Other paths lead to {one} and {other}, perhaps not for all tenants. Only these two know the cause.");
+    let cause = format!(
+        "Other paths lead to {one} and {other}, perhaps not for all tenants. Only these two brokers know the cause."
+    );
     let step = Step::at("glocal edges", format!("at {one}"));
     Problem::new(level, Reason::EdgeDown, format!("Edge {name} is down"), cause, step)
 }
@@ -140,28 +143,35 @@ pub(super) fn explain(facts: &Facts, outage: &Outage) -> String {
     let Some(failure) = outage.failure else {
         let port = facts.mesh.bridge_port;
         return format!(
-            "The peer has not connected yet. Has it joined, and does it run? Do firewalls let it reach UDP port {port} here? Its status has the reason."
+            "The peer has not connected yet. Check that it has joined, that it runs, and that firewalls let it reach \
+             UDP port {port} here. Its status shows the reason."
         );
     };
     let cause = match failure {
-        Failure::Unreachable => "No packets of the peer arrive. Does it run? Do firewalls let UDP or a tunnel pass?",
+        Failure::Unreachable => {
+            "No packets arrive from the peer. Check that it runs, and that firewalls pass UDP or a tunnel."
+        }
         Failure::WrongCa => "The certificates belong to different fabrics.",
         Failure::Expired => "A certificate is not valid at this time. Renew it, or compare the clocks.",
-        Failure::WrongName => "Another broker answers at the peer's address.",
-        Failure::Refused => "One end refuses the other's certificate. Is it valid, and do both have the newest bundle?",
-        Failure::Handshake => "The two ends disagree. Do both have the newest bundle?",
-        Failure::Silent => "The peer has stopped answering. Does it run? Is the path overloaded?",
+        Failure::WrongName => "Another broker responds at the peer's address.",
+        Failure::Refused => {
+            "One end refuses the other's certificate. Check that it is valid, and that both have the newest bundle."
+        }
+        Failure::Handshake => "The two ends disagree. Check that both have the newest bundle.",
+        Failure::Silent => "The peer has stopped responding. Check that it runs, and that the path is not overloaded.",
         Failure::Fault => {
             "The peer broke the protocol. If both have the same bundle, treat this as a security incident."
         }
-        Failure::Closed => "The connection was closed. Does the peer run? Its log has the reason.",
-        Failure::DuplicateNode => "Two running brokers have one name. Stop the wrong one.",
+        Failure::Closed => "The connection was closed. Check that the peer runs. Its log has the reason.",
+        Failure::DuplicateNode => "Two running brokers have the same name. Stop the wrong one.",
         Failure::EdgeMode => "The two ends have different modes for this edge.",
-        Failure::HalfDead => "The peer answers, but does not read. If this repeats, look at its load.",
+        Failure::HalfDead => "The peer responds, but reads no data. If this recurs, check its load.",
         Failure::Clock => "The clocks of the two ends differ by hours.",
         Failure::Version => "The two releases have no protocol in common. Upgrade the older broker.",
         Failure::Proxy => "The proxy does not open the tunnel.",
-        Failure::Inspected => "Something other than a broker answers the tunnel. Does a device inspect TLS?",
+        Failure::Inspected => {
+            "Something other than a broker responds to the tunnel. Check whether a device on the path inspects TLS."
+        }
     };
     format!("{cause} ({})", outage.detail)
 }

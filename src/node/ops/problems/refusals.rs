@@ -11,8 +11,8 @@ use crate::streams::shortages::Shortage;
 /// Returns the remedy for a full quota. A purge at a site would delete the messages that the home lacks.
 pub(super) const fn quota_remedy(owner: &Owner) -> &'static str {
     if owner.site.is_some() {
-        return "Let the home collect its messages, or raise the site's stream_bytes in the plan and run 'glocal fabric apply'. \
-                A purge loses those that the home lacks.";
+        return "Let the home collect its messages, or raise the site's stream_bytes in the plan and run \
+                'glocal fabric apply'. A purge loses the messages that the home does not have yet.";
     }
     "Purge or limit a stream, or raise stream_bytes in the plan and run 'glocal fabric apply'."
 }
@@ -51,10 +51,10 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, S
         Room::Disk => (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk()),
         Room::Retained => {
             let remedy = "Delete some, or raise retained_percent in the plan. At a site, they also wait for the link.";
-            (Reason::NoRoom, "Its room for retained messages", remedy, holders())
+            (Reason::NoRoom, "Its space for retained messages", remedy, holders())
         }
         Room::SessionMemory => {
-            let remedy = "End the sessions of its largest holders, or raise memory_bytes.";
+            let remedy = "Delete the stored sessions of the clients that use the most, or raise memory_bytes.";
             (Reason::NoRoom, "Its memory for stored MQTT sessions", remedy, holders())
         }
         Room::StreamMemory | Room::Stream | Room::Count | Room::Request => {
@@ -71,7 +71,8 @@ fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'stati
     let (lack, remedy) = match refusal.room {
         Room::Stream => return of_stream(owner, stream),
         Room::Backlog => (
-            "Far more of their messages wait for the home than of other writers, for whom the site keeps its last room.",
+            "Their backlog for the home is far larger than that of other writers. The site reserves its remaining \
+             space for the others.",
             "Slow them down, repair the link, or raise the site's stream_bytes in the plan.",
         ),
         Room::Count => ("A limit of streams or consumers is reached.", "Delete some, or raise the limit."),
@@ -80,7 +81,7 @@ fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'stati
             "Use fewer consumers, message ids and batches, or raise memory_bytes.",
         ),
         Room::Request | Room::Quota | Room::Disk => {
-            ("They are too large or too frequent for a limit.", "The client's error names the limit.")
+            ("They exceed a size or rate limit.", "The client's error names the limit.")
         }
     };
     let step = owner.command(if stream.is_some() { "stream info" } else { "stream usage" }, stream);
@@ -94,5 +95,5 @@ fn of_stream(owner: &Owner, stream: Option<&str>) -> (Reason, String, &'static s
         Some(("OBJ", bucket)) => ("bucket", MARKERS, owner.command("object compact", Some(bucket))),
         _ => ("stream", "Let workers catch up, purge it, or raise the limit.", owner.command("stream info", stream)),
     };
-    (Reason::StreamFull, format!("The {thing} has reached a limit of its own."), remedy, step)
+    (Reason::StreamFull, format!("The {thing} has reached one of its own limits."), remedy, step)
 }

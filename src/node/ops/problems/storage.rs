@@ -53,8 +53,8 @@ fn of_store(facts: &Facts) -> Vec<Problem> {
     if let Some(silent_ms) = store.silent_ms {
         // A busy store can miss one request. Its last answer may be from the look before.
         let level = Level::critical_if(silent_ms >= PROBLEM_LOOK_MS_MAX + PROBLEM_LASTING_MS);
-        let cause = "Its task is overloaded. Its figures and problems here are older ones.";
-        let title = "The home of streams does not answer";
+        let cause = "Its task is overloaded. Its figures and problems shown here may be out of date.";
+        let title = "The home of streams does not respond";
         found.push(
             Problem::new(level, Reason::StoreSilent, title, cause, facts.ask("status")).since(Some(silent_ms / 1000)),
         );
@@ -184,7 +184,7 @@ fn of_queue(owner: &Owner, Queue { stream, consumer, is_of_copy, backlog }: &Que
         }
         QueueState::GivingUp => {
             let cause =
-                "Workers have failed at them too often, or have terminated them. Repair the cause, and redrive them.";
+                "Workers failed to process them too often, or terminated them. Fix the cause, and redrive them.";
             let (state, step) = (format!("{} gives messages up", queue()), owner.command("stream dead", Some(stream)));
             let title = format!("{} has given up {}", queue(), counted(backlog.dead, "message"));
             Problem::new(Level::Warning, Reason::DeadLetters, state, cause, step).title(title)

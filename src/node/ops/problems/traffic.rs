@@ -49,7 +49,7 @@ fn dropped(facts: &Facts, incident: &Incident, tenant: &str, class: Class, reaso
     let is_queue_full = matches!(reason, DropReason::LaneFull | DropReason::Aged | DropReason::Congested);
     let mut fillers = facts.mesh.own_edges.iter().filter_map(|edge| edge.filled_by.as_ref());
     let (cause, words) = if is_queue_full && fillers.any(|(filler, _)| filler == tenant) {
-        ("The tenant's queue for an edge is full. The link or the tenant's cap is too slow.", "edges")
+        ("The tenant's queue for an edge is full. The link is too slow, or the tenant's cap is too low.", "edges")
     } else {
         explain_drop(reason)
     };
@@ -100,7 +100,8 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
         }
         // Strangers can cause these. A refused client of a tenant has a problem of its own.
         IncidentKind::Connections => {
-            let cause = "A tenant or the broker had no room for a session, or too many handshakes were unfinished. Refused tenants are listed apart.";
+            let cause = "A tenant or the broker had no capacity for a session, or too many handshakes were \
+                         unfinished. Refused tenants are listed separately.";
             (Level::Note, Reason::Refused, "connection", "refused".into(), cause.into(), facts.ask("top --sort memory"))
         }
         IncidentKind::BridgeFaults => {
@@ -113,7 +114,8 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
             (level, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.ask("status"))
         }
         IncidentKind::LostPublishes => {
-            let cause = "A stream was full, was not available, or has refused a header, and these publishers had not asked for an answer.";
+            let cause = "A stream was full, was not available, or has refused a header, and these publishers had not \
+                         asked for an acknowledgement.";
             (Level::Warning, Reason::Dropped, "message", "not stored".into(), cause.into(), facts.ask("status"))
         }
     };
@@ -137,10 +139,10 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
         R::Memory => ("Slow subscribers have used up the tenant's memory.", "sessions --sort backlog"),
         R::Rate => ("A publisher exceeds a rate limit.", "top"),
         R::TooLarge => ("A message is larger than max_payload. Its publisher got an error.", "status"),
-        R::Behind => ("Messages from an edge need more than the tenant's share of the processor.", "top --sort cpu"),
+        R::Behind => ("Messages from an edge need more than the tenant's share of the CPU.", "top --sort cpu"),
         R::NoRoute | R::TargetGone | R::OriginGone => (
-            "A broker was out of reach, has restarted, or has acknowledged nothing for minutes. \
-             Copies for the home of streams count as ctrl and bulk.",
+            "A broker was unreachable, has restarted, or has acknowledged nothing for minutes. Messages for the \
+             home's streams count as ctrl and bulk.",
             "routes",
         ),
         R::EdgeTenant | R::HopLimit => ("The next edge does not allow the tenant, or the path is too long.", "routes"),
@@ -149,25 +151,29 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
             ("The tenant is sealed, and a key or a seal is missing or wrong.", "status")
         }
         R::Interest => (
-            "The tenant has no memory left for its subscriptions at other brokers, so those get all its messages. \
-             Or a push consumer has too many subscribers, and the further ones get nothing.",
+            "The tenant has no memory left for its subscriptions at other brokers, so those get all its messages. Or \
+             a push consumer has too many subscribers, and the excess ones get nothing.",
             "sessions --sort memory",
         ),
         R::NotRetained => {
-            ("MQTT clients use retained messages, and the home is missing, out of reach or full.", "status")
+            ("MQTT clients use retained messages, and the home is missing, unreachable or full.", "status")
         }
-        R::ParkedFull => ("An MQTT client or a store is away or slow, and its queue is full.", "sessions --sort drops"),
-        R::NotQueued => ("The store of MQTT sessions could not take messages for them. Is its disk full?", "status"),
+        R::ParkedFull => {
+            ("An MQTT client or a store is disconnected or slow, and its queue is full.", "sessions --sort drops")
+        }
+        R::NotQueued => {
+            ("The store of MQTT sessions could not queue messages for them. Check whether its disk is full.", "status")
+        }
         R::Damaged => ("A message in the queue of an MQTT session could not be read.", "status"),
-        R::Unasked => ("A request of another tenant was answered twice or too late, or has lost its grant.", "top"),
+        R::Unasked => ("A response to another tenant's request came twice or too late, or its grant is gone.", "top"),
         R::Confined => (
-            "A confined site has sent or asked for what its clients may not. If no rule has changed lately, it may be stolen. \
-             The log names its broker.",
+            "A confined site has sent or asked for messages that its clients have no permission for. If no rule has \
+             changed lately, it may be stolen. The log names its broker.",
             "edges",
         ),
-        R::BadTarget | R::Malformed => ("A neighbour has sent a wrong frame.", "edges"),
+        R::BadTarget | R::Malformed => ("A neighbour has sent an invalid frame.", "edges"),
         R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid | R::Parked | R::Revoked | R::NoTopic => {
-            ("No receiver was owed these copies.", "status")
+            ("These drops break no delivery guarantee.", "status")
         }
     }
 }
@@ -175,13 +181,15 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
 /// Returns the cause of refused sessions or subscriptions, with its repair.
 fn explain_no_room(facts: &Facts, tenant: &str, reason: Deny) -> &'static str {
     if reason == Deny::Memory {
-        "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of memory_bytes. \
-         End some, or raise that. One client also has only a share for large messages that it has not finished. A device needs only one client id."
+        "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of \
+         memory_bytes. Close some, or raise memory_bytes. Each client's memory for partly sent large messages is also \
+         limited. A device needs only one client id."
     } else if facts.load.tenants.iter().any(|load| load.tenant == tenant && load.sessions.max > 0) {
-        "It has all sessions or subscriptions that it may have. End some, or raise its sessions_max. A device needs only one client id."
+        "It has reached its limit of sessions or subscriptions. Close some, or raise its sessions_max. A device needs \
+         only one client id."
     } else {
-        "The broker has no further place for its sessions, or a session has too many subscriptions. End some, or raise memory_bytes \
-         and LimitNOFILE. A device needs only one client id."
+        "The broker has no capacity for more of its sessions, or a session has too many subscriptions. Close some, or \
+         raise memory_bytes and LimitNOFILE. A device needs only one client id."
     }
 }
 
@@ -194,12 +202,14 @@ fn limits_of_broker(facts: &Facts) -> impl Iterator<Item = Problem> {
         let cause = if load.is_mostly_queued {
             "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes."
         } else {
-            "Sessions and their buffers take most of it, and leave little for queues. End some, or raise memory_bytes."
+            "Sessions and their buffers take most of it, and leave little for queues. Close some, or raise \
+             memory_bytes."
         };
         warning(Reason::MemoryLow, "The broker's memory is nearly full", cause)
     });
     let sessions = load.sessions.is_nearly_full().then(|| {
-        let cause = "Each needs a file descriptor, and 120 KiB of memory_bytes. Raise that, or LimitNOFILE.";
+        let cause =
+            "Each session needs a file descriptor, and 120 KiB of memory_bytes. Raise memory_bytes or LimitNOFILE.";
         warning(Reason::SessionsLow, "The broker has nearly all sessions that it can have", cause)
     });
     memory.into_iter().chain(sessions)

@@ -58,14 +58,16 @@ fn list_clients(tenant: &str) -> Step {
 
 fn ended(tenant: &str, clients: &ClientNames) -> Problem {
     let title = format!("Certificates have ended: {} of {tenant}", counted(clients.names.len() as u64, "client"));
-    let cause = format!("{clients}; renew each certificate and let its program load the new file, or revoke the name");
+    let cause =
+        format!("{clients}; renew each certificate and let its application load the new file, or revoke the client");
     let text = format!("certificates of {tenant} have ended, so these clients are refused: {cause}");
     let problem = Problem::new(Level::Critical, Reason::CertificatesEnded, title, cause, list_clients(tenant));
     problem.text(text).tenant(tenant).clients(clients)
 }
 
 fn early(tenant: &str, clients: &ClientNames) -> Problem {
-    let title = format!("Certificates have not begun: {} of {tenant}", counted(clients.names.len() as u64, "client"));
+    let title =
+        format!("Certificates are not valid yet: {} of {tenant}", counted(clients.names.len() as u64, "client"));
     let cause = format!("{clients}; correct this broker's clock, or renew them if the controller's clock was ahead");
     let text = format!("certificates of {tenant} have not begun, so these clients are refused: {cause}");
     let problem =
@@ -86,12 +88,14 @@ fn end_of_bundle(facts: &Facts, bundle: &BundleStatus) -> Option<Problem> {
     const EXPIRED: (&str, &str) = ("The bundle has expired", "the bundle has expired, so new sessions are refused");
     let ((title, text), effect) = match bundle.state.as_str() {
         "fresh" => return None,
-        "ageing" => (("The bundle ends soon", "the bundle ends soon"), "After that, brokers refuse new sessions."),
-        "grace" => (EXPIRED, "New sessions are refused, and all end a day later."),
+        "ageing" => (("The bundle expires soon", "the bundle ends soon"), "After that, brokers refuse new sessions."),
+        "grace" => (EXPIRED, "New sessions are refused, and open ones are closed a day later."),
         _ => (EXPIRED, "All sessions are refused."),
     };
     let ends = UnixTime(bundle.expires);
-    let cause = format!("Its end is {ends}. {effect} Start the controller, or sign it and copy it to a broker.");
+    let cause = format!(
+        "Its expiry time is {ends}. {effect} Start the controller, or sign the bundle and copy it to a broker."
+    );
     let step = Step::at("glocal fabric sign DIR", PLAN_MACHINE);
     Some(Problem::new(level_of_end(facts, ends), Reason::BundleEnds, title, cause, step).text(text))
 }

@@ -20,7 +20,7 @@ export function problemList({ summary, problems, omitted, notes, notes_omitted }
 
   const isEarly = uptime < EARLY_S;
   const span = uptime < HISTORY_S ? `since the broker's start ${duration(uptime)} ago. Earlier events are only in its log` : "in the last 15 minutes";
-  const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, replication, quotas and certificates are in order.";
+  const state = isEarly ? "Stuck queues may not show yet." : "Edges, queues, replication, quotas and certificates are healthy.";
   const checked = `${state} No owed message was lost, and no allowed work was refused ${span}.`;
   const title = isEarly ? "Nothing needs attention so far, but the broker has just started" : "✓ Nothing needs attention";
   const calm = html("div", { class: "heading" }, html("h2", {}, title), fabric);
@@ -73,7 +73,7 @@ export function figures(broker) {
   return html(
     "dl",
     { class: "figures" },
-    figure("Brokers in reach", count(broker.reachable), `of ${count(broker.brokers)}`, broker.reachable < broker.brokers),
+    figure("Reachable brokers", count(broker.reachable), `of ${count(broker.brokers)}`, broker.reachable < broker.brokers),
     figure("Edges up", count(broker.edges_up), `of ${count(broker.edges)}`, broker.edges_up < broker.edges),
     figure("Tenants", count(broker.tenants), ""),
     figure("Sessions", count(broker.sessions), ""),
@@ -83,7 +83,7 @@ export function figures(broker) {
     figure("Certificate valid", left(broker.certificate_ends), ""),
     figure("Bundle valid", left(broker.bundle_ends), ""),
     broker.backup_age_s !== null && figure("Last backup", duration(broker.backup_age_s), "ago"),
-    outlook && figure("Accepts sessions in an outage", left(outlook.new_sessions_until), `by its ${outlook.limited_by}`),
+    outlook && figure("Accepts sessions in an outage", left(outlook.new_sessions_until), `limited by its ${outlook.limited_by}`),
     ...(outlook ? roomFigures(outlook) : []),
   );
 }
@@ -102,7 +102,7 @@ function roomFigures({ sites: [first], disk_room_bytes, disk_lasts_s }) {
 
 /** @param {NonNullable<Broker["cell"]>} cell */
 function cellRemark(cell) {
-  if (cell.role === "active") return cell.answers ? counted(cell.takeovers, "takeover") : "cannot answer";
+  if (cell.role === "active") return cell.answers ? counted(cell.takeovers, "takeover") : "cannot serve";
   return `${cell.active ?? "nobody"} is active`;
 }
 

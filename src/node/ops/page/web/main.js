@@ -108,7 +108,7 @@ function render() {
     charts.length > 0 && html("div", { class: columns > 1 ? "charts across" : "charts" }, ...charts),
     state.map && mapCard(state.map, state.broker.node, choice.find, width - CARD_FRAME),
     state.table?.shares ? sharesCard(state.table.shares) : null,
-    state.table?.holders ? tableCard("holders", "Clients that hold most", state.table.holders, HOLDER_COLUMNS) : null,
+    state.table?.holders ? tableCard("holders", "Clients with the highest usage", state.table.holders, HOLDER_COLUMNS) : null,
   );
   // An update copies only attributes, and the value of a selector is a property.
   const selector = document.querySelector("select#tenant");

@@ -78,7 +78,8 @@ fn of_proxy(found: proxies::Found) -> Vec<(Reason, String)> {
     let (name, file) = (&found.name, shell_word(found.file.as_os_str().as_encoded_bytes()));
     if !found.is_running() {
         let text = format!(
-            "the proxy {name} does not run, so its devices are out; start it, or delete {file} if it is gone for good"
+            "the proxy {name} does not run, so its devices cannot connect; start it, or delete {file} if it is gone \
+             for good"
         );
         return vec![(Reason::ProxyStopped, text)];
     }
@@ -109,8 +110,8 @@ fn system_advice(view: &View<'_>) -> Vec<String> {
     let mut lines = if context.bridges.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
     lines.extend(context.streams.store().priority_error().map(|error| {
         format!(
-            "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system call \
-             setpriority, in a unit of systemd with SystemCallFilter=setpriority, and restart the broker"
+            "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system \
+             call setpriority, in a systemd unit with SystemCallFilter=setpriority, and restart the broker"
         )
     }));
     lines
@@ -122,8 +123,9 @@ fn far_topics(view: &View<'_>, tenant: &Tenant) -> Option<String> {
     let subjects = Vec::from_iter(shared.far_topics.subjects(tenant)).join(", ");
     (!subjects.is_empty()).then(|| {
         format!(
-            "devices of {} publish to {subjects}, which only the home stores: a cut refuses these messages, and in MQTT 3.1.1 all \
-             later ones wait; 'glocal stream create NAME --at-sites --update' stores them at the site {site}, too",
+            "devices of {} publish to {subjects}, which only the home stores: an outage makes the site refuse these \
+             messages, and in MQTT 3.1.1 all later ones wait; 'glocal stream create NAME --at-sites --update' stores \
+             them at the site {site}, too",
             tenant.id()
         )
     })
