@@ -50,9 +50,12 @@ sites_have_host() {
     local host
     # The metered site rests, and would call only after 20 minutes.
     for host in b1 relay b2; do
-        certificate "$(state_of "$host")/node.pem" -ext subjectAltName | grep -F "$1" || return 1
+        has_host "$host" "$1" || return 1
     done
 }
+
+# has_host SITE HOST
+has_host() { certificate "$(state_of "$1")/node.pem" -ext subjectAltName | grep -F "$2"; }
 
 renews_at() { on "$1" renew "${@:3}" && names_controller "$(joined "$1" cert)" "$2"; }
 
@@ -140,7 +143,11 @@ add_address 192.0.2.21 moved.example
 NAMES=$(sed 's/^192.0.2.20 /192.0.2.21 /' /etc/hosts)
 say "$NAMES" >"$MESH_DIR/run/hosts"
 remove_address 192.0.2.20
-check 'sites call the new address of the name' sites_get_a_new_host fourth.example
+# Its own edge stays up, so only TCP's keepalive tells this site that its long poll is dead.
+sed -i '/^name = "mine\/b2"/,/^hosts/s/^hosts = \["site.example"/&, "lone.example"/' "$(state_of hq)/fabric/plan.toml"
+must 'the site behind the relay gets a new host' on hq fabric apply --yes
+check '… and calls the new address of the name' eventually 60 has_host b2 lone.example
+check 'so do the other sites' sites_get_a_new_host fourth.example
 
 check 'the writer goes on' writer_goes_on
 stop_writer

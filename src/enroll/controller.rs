@@ -19,6 +19,7 @@ use rustls::CertificateError;
 use rustls_pki_types::ServerName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -28,6 +29,11 @@ use crate::{Chain, EnrollError, Secret, Token, api, pin};
 
 /// Time limit of an answer. The controller holds back some of them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
+/// Silence after which TCP probes the controller's machine, and the interval of further probes.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Time after which a call fails if that machine acknowledges neither data nor a probe.
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(35);
 /// Protocol by which a port with several services, or an ingress, recognises these calls.
 const ALPN: &[u8] = b"http/1.1";
 
@@ -256,6 +262,7 @@ impl Controller {
         let name = name.map_err(|error| unreachable(io::Error::other(error)))?;
         let tcp = dial::connect(address.host(), address.port(), self.proxy.as_ref()).await;
         let tcp = tcp.map_err(|error| unreachable(error.into()))?;
+        detect_dead_peer(&tcp).map_err(unreachable)?;
 
         // The handshake has a timeout of its own, because on a slow link the TCP connection can use up most of a shared one.
         let handshake = TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp);
@@ -268,6 +275,13 @@ impl Controller {
             }
         })
     }
+}
+
+/// Makes the kernel end a connection whose address is gone. A long poll is silent, so it would otherwise wait for [`ANSWER_TIMEOUT`].
+fn detect_dead_peer(tcp: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(tcp);
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL))?;
+    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))
 }
 
 async fn in_time<T>(exchange: impl Future<Output = T>) -> Option<T> {
