@@ -9,6 +9,7 @@
 //! | folder | contents |
 //! | --- | --- |
 //! | `os` | clocks, random numbers, file descriptors, and the files in `state_dir` |
+//! | `log_text` | escaping of error texts for the log |
 //! | `net` | sockets, and the parts of QUIC and TLS that sessions and bridges share |
 //! | `config` | compilation of the configuration |
 //! | `trust` | certificates, signatures of bundles, and the configuration of TLS |
@@ -39,6 +40,7 @@ pub mod counters;
 pub mod edges;
 mod effects;
 pub mod home;
+mod log_text;
 pub mod net;
 pub mod node;
 pub mod ops;

@@ -18,7 +18,7 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::deny::{Access, Deny, Escaped};
+use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_RESERVED_BYTES, TURN_WORK};
 use glocal_core::queue::sched::{DropReason, Drops};
 use glocal_core::queue::session::{Dialect, SessionHandle};
@@ -222,11 +222,8 @@ where
     fn log_end(&self, end: &End<M::End>, dropped: Option<u64>) {
         let principal = self.machine.principal();
         if self.context.logs_connection(principal) {
-            let (why, agent) = (end.to_string(), principal.agent().map(tracing::field::display));
-            // Escaping truncates long texts, and the cause is in the last clause. So each clause is escaped separately.
-            let clauses: Vec<_> = why.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
-            // No quotes surround this text, so an apostrophe is harmless.
-            let why = clauses.join(": ").replace("\\u{27}", "'");
+            let why = crate::log_text::sentence(&end.to_string());
+            let agent = principal.agent().map(tracing::field::display);
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
                 dropped, "session ended: {why}");
         }

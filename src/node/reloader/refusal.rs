@@ -7,7 +7,6 @@ use std::io::ErrorKind;
 
 use glocal_core::access::bundle::Standing;
 use glocal_core::count::Counter;
-use glocal_core::deny::Escaped;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -175,7 +174,7 @@ impl BundleRefusals {
         }
         *last = Some(now);
         drop(logged);
-        let text = Escaped(refused.text.as_bytes());
+        let text = crate::log_text::sentence(&refused.text);
         if is_alarm {
             tracing::error!(
                 from,
