@@ -78,7 +78,8 @@ pub(crate) struct Controller {
     is_settled: AtomicBool,
     /// True if a broker may have a leaf key for which no apply has encrypted the keys of its sealed tenants.
     pub(crate) has_new_leaf: AtomicBool,
-    /// Earlier addresses of the controller that certificates have named since its start. The plan forgets a forwarded port.
+    /// Earlier addresses of the controller, as found in the certificates of brokers and clients. The plan keeps earlier hosts, but not
+    /// an earlier forwarded port, which the sites' enrolment proxies must still accept.
     pub(crate) former_addresses: Mutex<Vec<HostPort>>,
     fetches: fetches::Fetches,
     /// Brokers whose last records of usage have named a tenant of others.

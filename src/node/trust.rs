@@ -331,7 +331,7 @@ impl Trust {
         }
         let ends = self.identity_ends;
         let identity = &self.identity;
-        let controller = identity.chain().first().and_then(|leaf| glocal_pki::controller::of(leaf));
+        let controller = identity.controller();
         // A controller renews the certificate early in the last third, so the operator is needed only if this has failed.
         let part = if controller.is_some() { 4 } else { 3 };
         let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / part);

@@ -13,7 +13,8 @@ use super::{LOOK, credentials, rest};
 /// The controller's new address, while the broker's certificate names another one.
 pub(super) type Move = watch::Sender<Option<HostPort>>;
 
-/// Notes the move that a response announces, and puts the present addresses back into it for the edges to the controller.
+/// Records the new address that a response announces. While the move is unproved, the edges to the controller must not follow it, so
+/// their addresses in `files` are replaced by the ones in use.
 pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
     let moved_to = files.moved_to.as_deref().and_then(|address| HostPort::parse(address).ok());
     let config = context.config();

@@ -88,8 +88,10 @@ impl Source {
     }
 }
 
-/// Returns the addresses that devices may ask a broker's proxy for. The proxy leads each to the controller, so a device would take
-/// even a mistyped one for proved. Therefore an address is left out while the broker itself has not reached it.
+/// Returns the controller's addresses that a site's enrolment proxy accepts from devices.
+///
+/// The proxy connects to the working address whichever one a device asks for. A renewal through it would therefore succeed even with a
+/// mistyped address. So a new address is left out until the site itself has reached the controller there.
 fn proxy_targets(plan: &Plan, former: &[HostPort], unproved: Option<&HostPort>) -> Vec<String> {
     let planned = plan.controller_addresses();
     let former = former.iter().filter(|address| plan.has_controller_host(address) && !planned.contains(address));

@@ -140,7 +140,7 @@ impl Caller {
         let target = within(place, STEP_TIMEOUT, request::read(stream)).await??;
         place.on_data();
         let config = self.context.config();
-        let named = self.context.trust().identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf));
+        let named = self.context.trust().identity().controller();
         let controller = config.hub_address.clone().or(named).ok_or(Outcome::OtherTarget)?;
         if !self.context.controller.enroll_proxy.is_target(&target, &controller) {
             return Err(Outcome::OtherTarget);

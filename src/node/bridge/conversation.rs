@@ -73,8 +73,7 @@ impl Conversation<'_> {
 
     fn peer_is_controller(&self) -> bool {
         let trust = self.context.trust();
-        let has_controller =
-            trust.identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf)).is_some();
+        let has_controller = trust.identity().controller().is_some();
         has_controller && trust.bundle().head().resigner.as_ref() == Some(self.status.edge().peer())
     }
 

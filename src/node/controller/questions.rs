@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// Largest answer of a broker, in bytes. The status of a broker with a thousand busy tenants has about half of that.
+/// Largest answer of a broker, in bytes. The controller holds it in memory until the operator has read it.
 pub const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Time after which a question is dropped if its command does not ask again, in milliseconds.
 const ABANDONED_MS: u64 = 10_000;

@@ -9,7 +9,7 @@ use glocal_core::access::bundle::BundleState;
 use super::awaited::Notices;
 use crate::context::Context;
 use crate::reloader::Reloader;
-use crate::trust::{Trust, unix_now};
+use crate::trust::unix_now;
 
 /// Interval between the checks.
 const LOOK: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
         match state {
             BundleState::Fresh => {}
             // A controller renews the bundle at this moment. Brokers warn by themselves if they cannot reach it.
-            BundleState::Ageing if has_controller(&trust) => {}
+            BundleState::Ageing if trust.identity().controller().is_some() => {}
             BundleState::Ageing => {
                 tracing::warn!(%expires, "half of the bundle's validity has passed: renew it with 'glocal fabric \
                  sign'");
@@ -37,10 +37,6 @@ fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
         }
     }
     state
-}
-
-fn has_controller(trust: &Trust) -> bool {
-    trust.identity().chain().first().is_some_and(|leaf| glocal_pki::controller::of(leaf).is_some())
 }
 
 /// Logs once for each certificate of this node that it should be renewed.

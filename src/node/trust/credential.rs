@@ -11,7 +11,7 @@ use glocal_core::access::identity::{LeafName, certificate_facts, leaf_name, put_
 use glocal_core::access::pem::PemError;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX, PEM_BYTES_MAX, PEM_CERTIFICATES_MAX};
-use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::seal::TenantSecret;
 use glocal_core::time::UnixTime;
 use glocal_pki::wrap::UnwrappingKey;
@@ -229,6 +229,11 @@ impl NodeIdentity {
     /// Returns the chain, leaf first.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.key.cert
+    }
+
+    /// Returns the controller's address in the leaf. A certificate that no controller renews has none.
+    pub fn controller(&self) -> Option<HostPort> {
+        glocal_pki::controller::of(self.chain().first()?)
     }
 
     /// Returns the expiry of the leaf.

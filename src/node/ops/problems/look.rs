@@ -191,7 +191,7 @@ impl View<'_> {
         if self.context.config().controller.is_some() {
             return Standing::Controller;
         }
-        if self.trust.identity().chain().first().and_then(|leaf| glocal_pki::controller::of(leaf)).is_none() {
+        if self.trust.identity().controller().is_none() {
             return Standing::Alone;
         }
         let controller = self.trust.bundle().head().resigner.as_ref();
