@@ -94,7 +94,10 @@ impl Desk {
         answer.unwrap_or_else(|| Err(String::new().into())).map_err(|refusal| {
             let error = anyhow::anyhow!("{node}: {}", refusal.error);
             if refusal.code == Some(RefusalCode::Role) {
-                with_hint(error, "use the --context of an administrator, or run the command on a broker's machine")
+                with_hint(
+                    error,
+                    "use the --context of an administrator, or run the command on a broker's machine with --tenant",
+                )
             } else {
                 error
             }
