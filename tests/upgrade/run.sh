@@ -79,7 +79,7 @@ verify() {
 python3 -c 'import tomllib' 2>/dev/null || die 'Python 3.11 or later is missing'
 mkdir -p "$CACHE"
 for release in "${RELEASES[@]}"; do build_release "$release"; done
-# The first release is left out. CHANGELOG.md lists the parts of its API that the second one changed.
+# The first release is left out. docs/reference/upgrade-steps.md lists the parts of its API that the second one changed.
 for release in "${RELEASES[@]:1}"; do describe_release "$release"; done
 if ! command -v cargo-semver-checks >/dev/null; then
     say 'building cargo-semver-checks'
