@@ -3,8 +3,10 @@
 //! tier: complete
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use glocal_client::{Publish, Subscription};
 use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
@@ -140,4 +142,30 @@ async fn a_broker_with_an_expired_certificate_is_not_ready_and_says_why() {
 
     renewed(&fabric, 3_600).install(&fabric, REGION_A);
     eventually("readiness", async || (readiness().0 == 200).then_some(())).await;
+}
+
+/// A renewal ends all bridges, and waits for one edge after the other. A peer that reconnects meanwhile must not hold up the other edges.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_at_a_relay_completes_although_one_peer_reconnects_early() {
+    let fabric = Fabric::new();
+    let mesh = Mesh::start(&fabric).await;
+    mesh.up().await;
+    let relay = mesh.global.0.context();
+    let edges = relay.edges.list();
+    let (slow, early) = (&edges[0], &edges[1]);
+    let (incarnation, ups) = (relay.shared.incarnation(), early.ups.value());
+
+    // The test queues for the first edge's lock, and so plays a bridge that is slow to end.
+    let mut turn = pin!(slow.turn.lock());
+    assert!(turn.as_mut().now_or_never().is_none(), "the bridge holds the lock");
+    let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+    fabric.short_lived("global", "operator", "broker-g", LeafKind::Node { hosts }, 3_600).install(&fabric, GLOBAL);
+    let report = relay.reloader.reload(relay).await;
+    assert!(report.is_whole(), "{report:?}");
+    let turn = soon("the first bridge to end", turn).await;
+    eventually("the second peer to reconnect", async || (early.ups.value() > ups).then_some(())).await;
+    drop(turn);
+
+    eventually("the new incarnation", async || (relay.shared.incarnation() > incarnation).then_some(())).await;
+    mesh.up().await;
 }

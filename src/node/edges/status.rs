@@ -4,8 +4,10 @@
 //! Logs, `glocal status` and metrics show this status. Each kind of failure has a stable code that scripts can test.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use glocal_core::access::identity::KeyId;
 use glocal_core::count::Counter;
@@ -17,6 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::attach::{AttachPoint, DialId};
 use crate::os::reasons::reasons;
+
+/// Interval at which [`EdgeStatus::suspend`] ends the edge's bridge again.
+const SUSPEND_REPEAT: Duration = Duration::from_millis(100);
 
 reasons! {
     /// Reason why an edge has no bridge.
@@ -261,6 +266,18 @@ impl EdgeStatus {
     pub(crate) fn end_bridge(&self) {
         if let Some(holder) = self.holder.lock().as_ref() {
             holder.cancel.cancel();
+        }
+    }
+
+    /// Ends the edge's bridge, and keeps later ones waiting until the guard is dropped.
+    pub(crate) async fn suspend(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let mut turn = pin!(self.turn.lock());
+        loop {
+            // A new bridge can get the lock before this task is in its queue, and would keep it for as long as it is up.
+            self.end_bridge();
+            if let Ok(turn) = tokio::time::timeout(SUSPEND_REPEAT, &mut turn).await {
+                return turn;
+            }
         }
     }
 

@@ -113,7 +113,7 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     end_bridges();
     let mut turns = Vec::with_capacity(statuses.len());
     for status in &statuses {
-        turns.push(status.turn.lock().await);
+        turns.push(status.suspend().await);
     }
     let begun = NewIncarnation { incarnation, crypto: Box::new(crypto), now: context.clock.now() };
     context.control.apply(vec![Command::Change(Change::NewIncarnation(Box::new(begun)))]).await;
