@@ -553,6 +553,7 @@ async fn attack_33_superusers_only_observe() {
     let _queue = chief.subscribe("T.tenantA.live.service", Some("crew")).await;
     mesh.a.knows_filters("tenantA", 1).await;
     let alice = fabric.client(mesh.a.at(), "alice").await;
+    mesh.a.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("service", "", Duration::from_secs(15)).await.unwrap_err();
     assert_eq!(nobody, RequestError::NoResponders("service".to_owned()), "an observer answers nothing");
     // It does not take part in a queue group either.

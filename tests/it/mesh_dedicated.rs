@@ -274,6 +274,7 @@ async fn a_tenant_without_a_connection_leaves_the_views_of_other_tenants_complet
     let key = a.0.context().shared.tenant("tenantB").unwrap().key();
     eventually("the end of the wait", async || (!a.edge(EDGE).edge().effective().contains(key)).then_some(())).await;
     let alice = fabric.client(a.at(), "alice").await;
+    a.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("orders", "", std::time::Duration::from_secs(15)).await.unwrap_err();
     assert!(matches!(nobody, glocal_client::RequestError::NoResponders(_)), "{nobody}");
     a.knows_present("tenantB", 0).await;

@@ -111,10 +111,12 @@ async fn requests_are_answered_over_two_hops_and_no_responders_arrives_at_once()
         assert_eq!(reply.payload(), format!("re: {number}").as_bytes());
     }
     let patience = Duration::from_secs(10);
+    mesh.a.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("service.none", "", patience).await.unwrap_err();
     assert_eq!(nobody, RequestError::NoResponders("service.none".to_owned()));
     // A responder of another tenant with the same name does not count.
     let bob = fabric.client(mesh.a.at(), "bob").await;
+    mesh.a.knows_all_subscribers("tenantB").await;
     let nobody = bob.request("service.time", "", patience).await.unwrap_err();
     assert_eq!(nobody, RequestError::NoResponders("service.time".to_owned()));
     serve.abort();
@@ -193,6 +195,7 @@ async fn unsubscribing_ends_messages_and_interest() {
     let before = mesh.global.metric("glocal_relayed_in_total", &["tenantA"]).await;
     alice.publish("news.today", "late").await.unwrap();
     alice.flush().await.unwrap();
+    mesh.a.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("news.today", "", Duration::from_secs(10)).await.unwrap_err();
     assert!(matches!(nobody, RequestError::NoResponders(_)), "{nobody}");
     assert_eq!(mesh.global.metric("glocal_relayed_in_total", &["tenantA"]).await, before);

@@ -49,6 +49,7 @@ async fn an_edge_without_a_tenant_carries_none_of_its_frames() {
     assert_eq!(arrived(&mut of_berta), [""; 0]);
     // The broker knows that there are no subscribers of tenantB beyond the edge, so a request fails at once.
     mesh.global.knows_filters("tenantB", 0).await;
+    mesh.a.knows_all_subscribers("tenantB").await;
     let nobody = bob.request("orders", "", std::time::Duration::from_secs(15)).await.unwrap_err();
     assert!(matches!(nobody, glocal_client::RequestError::NoResponders(_)), "{nobody}");
     for (node, name) in [(&mesh.global, "glocal_relayed_out_total"), (&mesh.b, "glocal_relayed_in_total")] {

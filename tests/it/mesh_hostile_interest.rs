@@ -349,8 +349,7 @@ async fn attack_33_a_broker_of_observers_that_acknowledges_nothing_slows_no_publ
     assert!(heard.is_some_and(|bytes| bytes > 64 * 1024), "{heard:?} bytes for the observer");
     assert!(attack.dropped("congested").await > 0, "what the observer misses is counted");
     // The observer does not count as a responder either, after the wait for edges that are down.
-    let tenant = attack.global.0.context().shared.tenant("tenantA").unwrap();
-    eventually("the view to be whole", async || tenant.table().in_sync().then_some(())).await;
+    attack.global.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("service", "", Duration::from_secs(15)).await.unwrap_err();
     assert_eq!(nobody, RequestError::NoResponders("service".to_owned()));
 }
@@ -374,6 +373,7 @@ async fn attack_33_a_superuser_on_the_path_that_reads_nothing_slows_no_publisher
         "the observer's own copies"
     );
     assert_eq!(mesh.global.0.context().counters.sessions.value(), 1, "and it is not cut");
+    mesh.a.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("service", "", Duration::from_secs(15)).await.unwrap_err();
     assert_eq!(nobody, RequestError::NoResponders("service".to_owned()));
 }
@@ -406,6 +406,7 @@ async fn attack_33_a_reader_by_a_grant_that_reads_nothing_slows_no_publisher_and
         let sessions = node.0.context().counters.sessions.value();
         assert_eq!(sessions, if node.at().node == REGION_A { 3 } else { 1 }, "nobody is cut at {}", node.at().node);
     }
+    mesh.a.knows_all_subscribers("tenantA").await;
     let nobody = alice.request("service", "", Duration::from_secs(15)).await.unwrap_err();
     assert_eq!(nobody, RequestError::NoResponders("service".to_owned()));
 }

@@ -124,11 +124,23 @@ impl Local {
 
     /// Waits until this broker, with a publisher of a tenant, knows `count` filters of remote subscribers.
     pub(crate) async fn knows_filters(&self, tenant: &str, count: usize) {
+        self.follow_interest(tenant).await;
+        self.comes_to(tenant, count, "remote filters", |inspection| &inspection.remote_filters).await;
+    }
+
+    /// Waits until this broker knows all subscribers of a tenant. Until then, a request without a responder times out.
+    pub(crate) async fn knows_all_subscribers(&self, tenant: &str) {
+        self.follow_interest(tenant).await;
+        let what = format!("{}: all subscribers of {tenant}", self.at().node);
+        let held = self.0.context().shared.tenant(tenant).unwrap();
+        eventually(&what, async || held.table().in_sync().then_some(())).await;
+    }
+
+    async fn follow_interest(&self, tenant: &str) {
         let publishes = self.0.context().shared.tenant(tenant).map(|held| held.key());
         let publishes =
             publishes.map(|tenant| glocal_engine::driver::Command::PublishFrom { session: u64::MAX, tenant });
         self.0.context().control.apply(publishes.into_iter().collect()).await;
-        self.comes_to(tenant, count, "remote filters", |inspection| &inspection.remote_filters).await;
     }
 
     /// Waits until this broker knows `count` other brokers with subscribers of a tenant.
