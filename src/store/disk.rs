@@ -5,6 +5,8 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -204,6 +206,15 @@ impl DataFile {
     /// write would make a whole unit dirty.
     pub(crate) fn evict(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+    }
+
+    /// Asks the kernel to begin writing a range to the disk, and does not wait. Only [`Self::sync`] makes the range durable.
+    ///
+    /// Linux starts the writeback of dirty pages on this advice, and keeps them cached. rustix has no `sync_file_range`.
+    pub(crate) fn start_writeback(&self, range: Range<u64>) {
+        if let Some(length) = NonZeroU64::new(range.end - range.start) {
+            let _ = rustix::fs::fadvise(&self.file, range.start, Some(length), Advice::DontNeed);
+        }
     }
 
     pub(crate) fn set_len(&self, length: u64) -> io::Result<()> {

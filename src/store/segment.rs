@@ -30,6 +30,9 @@ use crate::edit;
 use crate::limits::BLOCK_BYTES;
 use crate::stamp::{STAMP_BYTES, Stamp};
 
+/// Size of a batch's piece from which its writeback starts before the sync, in bytes.
+const WRITEBACK_BYTES: u64 = 512 * 1024;
+
 const ENTRY_TAG: u8 = 1;
 const ENTRY_HEADER_BYTES: usize = 1 + ADDRESS_BYTES + 4;
 const POINTER_TAG: u8 = 0;
@@ -155,10 +158,29 @@ impl Appender {
 
         let entries = headers.chunks(ENTRY_HEADER_BYTES).zip(rows).flat_map(|(header, (_, row))| [header, &row.value]);
         let parts: Vec<_> = entries.chain([padding]).map(IoSlice::new).collect();
-        self.file.write_parts(self.end, &parts)?;
+        self.write_in_pieces(&parts)?;
         self.file.sync()?;
         self.end = padded;
         Ok(pointers)
+    }
+
+    /// Writes parts at the end of the file. The disk stores each piece while the next one is copied into the page cache.
+    fn write_in_pieces(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        // The next piece continues the last block, which must not go to the disk twice.
+        let block_of = |offset: u64| offset - offset % BLOCK_BYTES as u64;
+        let mut piece = Vec::new();
+        let mut range = self.end..self.end;
+        for part in parts.iter().filter(|part| !part.is_empty()) {
+            if range.end - range.start >= WRITEBACK_BYTES {
+                self.file.write_parts(range.start, &piece)?;
+                self.file.start_writeback(block_of(range.start)..block_of(range.end));
+                piece.clear();
+                range.start = range.end;
+            }
+            piece.push(*part);
+            range.end += part.len() as u64;
+        }
+        self.file.write_parts(range.start, &piece)
     }
 }
 

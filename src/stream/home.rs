@@ -401,6 +401,9 @@ impl Home {
 
     /// Takes the result of [`Action::Commit`].
     pub fn stored(&mut self, track: Track, result: &Result<(), CommitError>, now: Now) {
+        if result.is_ok() {
+            self.tracks.measure(track, now.time);
+        }
         for (tenant, Unconfirmed { operations, answers, .. }) in std::mem::take(&mut self.tracks.of_mut(track).running)
         {
             let answers = match (self.member(tenant), result) {
@@ -553,6 +556,7 @@ impl Home {
     fn serve_backlogs(&mut self, now: Now) {
         let is_shared = self.is_shared(now.time);
         self.tracks.backlog.next.is_short = is_shared;
+        self.tracks.backlog.next.is_long = self.tracks.allows_long_cycle(now.time);
         let mut left = if is_shared { HOME_SHARED_TURN_BYTES_MAX } else { HOME_TURN_BYTES_MAX };
         while !self.tracks.backlog.next.is_full()
             && left > 0
@@ -587,12 +591,15 @@ impl Home {
         let began = cycle.cost;
         while cycle.cost - began < COMMIT_QUANTUM_BYTES && !cycle.is_full() && !member.is_held() {
             let cell_bytes = if member.keeper.quota.is_replicated { member.first_bytes() } else { 0 };
+            let is_large = member.begins_with_large_publish();
             let step = member.step(now);
-            cycle.cost += member.keeper.take_cost();
+            let step_cost = member.keeper.take_cost();
+            cycle.cost += step_cost;
             match step {
                 Step::Decided => {
                     cycle.operations += 1;
                     cycle.cell_bytes += cell_bytes;
+                    cycle.large_cost += if is_large { step_cost } else { 0 };
                 }
                 Step::Worked | Step::SetAside => {}
                 Step::Idle => break,
@@ -728,6 +735,7 @@ impl Home {
         self.tracks.move_pace(&cycle, now);
         if track == Track::Sparse && !self.tracks.backlog.is_idle() {
             self.shared_until = now.plus_millis(SHARING_MS);
+            self.tracks.note_sharing(now);
         }
         self.actions.push(Action::Commit(track, commit));
     }

@@ -98,6 +98,8 @@ struct World {
     unsent: Option<Vec<usize>>,
     /// Share of the store's actions that fail, in percent. With faults, all delays are random.
     faults: usize,
+    /// Time of each access to the store without faults. A commit takes two, and `commit_ms`.
+    access_us: u64,
     commit_ms: u64,
     /// Further time of a commit on the track of backlogs.
     backlog_ms: u64,
@@ -170,6 +172,7 @@ impl World {
             commits: 0,
             starts: Vec::new(),
             faults: 0,
+            access_us: 50,
             commit_ms: 2,
             backlog_ms: 0,
             slow_reader: None,
@@ -240,7 +243,10 @@ impl World {
 
     /// Lets time pass. The home is called only when it has asked for that.
     fn pass(&mut self, millis: u64) {
-        let end = self.time.plus_millis(millis);
+        self.pass_until(self.time.plus_millis(millis));
+    }
+
+    fn pass_until(&mut self, end: Time) {
         for _ in 0..1_000_000 {
             let event = self.events.keys().next().map(|(time, _)| *time);
             let Some(next) = event.into_iter().chain(self.home.wakes_at()).min().filter(|next| *next <= end) else {
@@ -261,7 +267,7 @@ impl World {
     /// Adds an event some time after `from`, and returns its time.
     fn later(&mut self, from: Time, event: Event) -> Time {
         let longest = if self.random.chance(1) { 1_500_000 } else { 10_000 };
-        let time = from.plus_micros(if self.faults == 0 { 50 } else { self.random.below(longest) as u64 });
+        let time = from.plus_micros(if self.faults == 0 { self.access_us } else { self.random.below(longest) as u64 });
         self.numbers += 1;
         self.events.insert((time, self.numbers), event);
         time

@@ -13,12 +13,19 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::COMMIT_DELAY_MS_MAX;
 use glocal_core::time::Time;
 
-use super::pace::CommitPace;
+use super::pace::{CommitCost, CommitPace};
 use crate::keeper::{Answer, Operation};
 use crate::limits::{
     CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_OPERATIONS_MAX,
     COMMIT_SLOW_MS, GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX,
 };
+
+/// Multiple of the usual size that a [long](Cycle::is_long) cycle of large messages may have: about 4 MiB.
+const LONG_CYCLE_FACTOR: u64 = 4;
+/// Duration of a commit from which cycles are not long, in microseconds. A long one must stay far below [`COMMIT_SLOW_MS`].
+const LONG_COMMIT_US_MAX: u64 = 50_000;
+/// Time without long cycles after a small tenant has met a backlog, in milliseconds.
+const LONG_CYCLE_REST_MS: u64 = 10_000;
 
 /// One of the two commits that can run at once. They have no tenant in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +69,11 @@ pub(super) struct Tracks {
     pace: CommitPace,
     /// Pace of short cycles. With a common pace, small tenants would wait for the longest pause after each commit of a flood.
     short_pace: CommitPace,
+    cost: CommitCost,
+    /// True if the last commit of a backlog took less than [`LONG_COMMIT_US_MAX`].
+    is_disk_fast: bool,
+    /// Time before which no cycle is long.
+    long_from: Time,
 }
 
 impl Tracks {
@@ -116,11 +128,30 @@ impl Tracks {
     /// Delays the next commit that has the same pace as this cycle, whose commit begins.
     pub(super) fn move_pace(&mut self, cycle: &Cycle, now: Time) {
         if cycle.is_short {
-            self.short_pace.begin(cycle.operations, now);
+            self.short_pace.begin(cycle.operations, self.cost, now);
         } else if !cycle.is_full() {
             // A full cycle is a flood, which must not delay the first commit of a small tenant.
-            self.pace.begin(cycle.operations, now);
+            self.pace.begin(cycle.operations, self.cost, now);
         }
+    }
+
+    /// Measures the running commit of a track, which has succeeded.
+    pub(super) fn measure(&mut self, track: Track, now: Time) {
+        let micros = now.micros_since(self.of(track).began);
+        self.cost.measure(micros, now);
+        if track == Track::Backlog {
+            self.is_disk_fast = micros < LONG_COMMIT_US_MAX;
+        }
+    }
+
+    /// Notes that a tenant with little work commits beside a backlog.
+    pub(super) const fn note_sharing(&mut self, now: Time) {
+        self.long_from = now.plus_millis(LONG_CYCLE_REST_MS);
+    }
+
+    /// Returns true if the next cycle of the backlog track may be long.
+    pub(super) fn allows_long_cycle(&self, now: Time) -> bool {
+        self.is_disk_fast && now >= self.long_from && self.backlog.running.len() <= 1
     }
 
     /// Returns the time until which a ready commit of the backlog track waits for a running sparse one. Both would compete for the
@@ -166,6 +197,10 @@ pub(super) struct Cycle {
     pub(super) cost: u64,
     /// True if the other track is in use. Its answers wait less for the processor if this cycle has half the size.
     pub(super) is_short: bool,
+    /// True if one tenant has the store to itself. More of its large messages then share the two syncs of a commit.
+    pub(super) is_long: bool,
+    /// Part of `cost` for such messages.
+    pub(super) large_cost: u64,
     /// Size of the operations for a cell. Large messages cost little processor time, but its database takes one commit at a time.
     pub(super) cell_bytes: u64,
     /// Cost of each tenant, on the sparse track.
@@ -184,6 +219,8 @@ impl Cycle {
             let factor = if self.cell_bytes > 0 { CELL_COMMIT_FACTOR } else { 1 };
             (factor * COMMIT_BYTES_MAX, factor * COMMIT_OPERATIONS_MAX as u64, CELL_COMMIT_BYTES_MAX)
         };
-        self.cost >= cost_max || self.operations as u64 >= operations_max || self.cell_bytes >= bytes_max
+        let cost =
+            if self.is_long { self.cost - self.large_cost + self.large_cost / LONG_CYCLE_FACTOR } else { self.cost };
+        cost >= cost_max || self.operations as u64 >= operations_max || self.cell_bytes >= bytes_max
     }
 }

@@ -17,6 +17,7 @@ use crate::limits::{
     COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DEFERRED_MS_MAX, HOME_UNSENT_BYTES_MAX, SPARSE_BYTES_MAX,
     UNDECIDED_BYTES_MAX,
 };
+use crate::load::LARGE_VALUE_BYTES;
 use crate::store::{CommitError, KeyRange, Row, Term};
 
 /// Shortest time between two lines in the log about the lost messages of a tenant, in milliseconds.
@@ -136,6 +137,16 @@ impl Member {
     /// Returns the size of the next operation, or 0 if none waits.
     pub(super) fn first_bytes(&self) -> u64 {
         self.queue.front().map_or(0, |queued| queued.operation.bytes())
+    }
+
+    /// Returns true if the next operation is a publish that a [long cycle](super::Cycle::is_long) can take: its payload goes to a
+    /// segment of an embedded store, and its tenant has ample memory.
+    pub(super) fn begins_with_large_publish(&self) -> bool {
+        /// Least memory for a tenant's streams, in bytes. Two long cycles and the ciphertext of one take about a fifth of it.
+        const MEMORY_BYTES_MIN: u64 = 64 * 1024 * 1024;
+        let Some(Queued { operation, .. }) = self.queue.front() else { return false };
+        let is_large = operation.payload.len() >= LARGE_VALUE_BYTES && operation.is_publish();
+        is_large && !self.keeper.quota.is_replicated && self.keeper.memory_bytes_max >= MEMORY_BYTES_MIN
     }
 
     pub(super) fn has_room(&self) -> bool {

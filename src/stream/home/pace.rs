@@ -2,16 +2,40 @@
 //!
 //! Each operation in a commit moves the earliest start of the next one a little, like a token bucket. A client that awaits each
 //! answer is slower than that, so it never waits. Under heavy load the commits would follow each other without a pause, and their
-//! syncs would take the processor. There the pause grows with the commits, until they begin [`COMMIT_PAUSE_US_MAX`] apart.
+//! syncs would take the processor. There the pause grows with the commits, up to [`COMMIT_PAUSE_US_MAX`].
+//!
+//! The pause for one operation is the measured fixed cost of a commit: the duration of the fastest recent one. A mean would grow with
+//! the commits, which grow with the pause.
 
 use glocal_core::time::Time;
 
 use crate::limits::COMMIT_PAUSE_US_MAX;
 
-/// Pause that each operation in a commit adds before the next one, in microseconds: less than a round trip with a sync.
-const COMMIT_PAUSE_US_PER_OPERATION: u64 = 150;
+/// Largest fixed cost of a commit, in microseconds. A slower commit waits for the disk, which collects operations without a pause.
+const COMMIT_COST_US_MAX: u64 = 150;
+/// Time after which a slower commit replaces the fastest one, in milliseconds.
+const COMMIT_COST_MS: u64 = 1000;
+/// Number of operations in a commit above which the pause grows no more.
+const PACED_OPERATIONS_MAX: u64 = COMMIT_PAUSE_US_MAX.div_ceil(COMMIT_COST_US_MAX);
 /// Pauses that an idle home saves up, in microseconds, so that a short burst waits only for the disk.
 const COMMIT_BURST_US: u64 = 20_000;
+
+/// Fixed cost of a commit on this machine. It is zero until the first commit has ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CommitCost {
+    micros: u64,
+    expires: Time,
+}
+
+impl CommitCost {
+    /// Notes the duration of a successful commit.
+    pub(super) fn measure(&mut self, micros: u64, now: Time) {
+        if micros <= self.micros || now >= self.expires {
+            self.micros = micros.min(COMMIT_COST_US_MAX);
+            self.expires = now.plus_millis(COMMIT_COST_MS);
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommitPace {
@@ -25,9 +49,10 @@ impl CommitPace {
     }
 
     /// Notes the start of a commit.
-    pub(super) fn begin(&mut self, operations: usize, now: Time) {
+    pub(super) fn begin(&mut self, operations: usize, cost: CommitCost, now: Time) {
         // Timed work has no operations, but its commits need a pace, too.
-        let pause = (COMMIT_PAUSE_US_PER_OPERATION * operations.max(1) as u64).min(COMMIT_PAUSE_US_MAX);
+        let paced = (operations as u64).clamp(1, PACED_OPERATIONS_MAX);
+        let pause = (cost.micros * paced).min(COMMIT_PAUSE_US_MAX);
         // Commits of both tracks can begin at once. They leave one pause.
         let from = self.next.clamp(Time(now.0.saturating_sub(COMMIT_BURST_US)), now);
         self.next = from.plus_micros(pause);
@@ -40,6 +65,17 @@ mod tests {
 
     const START: Time = Time::from_millis(1000);
     const SYNC_US: u64 = 200;
+    const COST: CommitCost = CommitCost { micros: COMMIT_COST_US_MAX, expires: START };
+
+    #[test]
+    fn the_cost_is_that_of_the_fastest_recent_commit() {
+        let mut cost = CommitCost::default();
+        let costs = [(0, 90), (1, 30), (2, 120), (1001, 120), (2001, 10_000)].map(|(at_ms, micros)| {
+            cost.measure(micros, START.plus_millis(at_ms));
+            cost.micros
+        });
+        assert_eq!(costs, [90, 30, 30, 120, COMMIT_COST_US_MAX]);
+    }
 
     #[test]
     fn a_client_that_awaits_each_answer_never_waits() {
@@ -47,7 +83,7 @@ mod tests {
         for round in 0..10_000 {
             let now = START.plus_micros(round * SYNC_US);
             assert!(pace.next() <= now, "round {round}");
-            pace.begin(1, now);
+            pace.begin(1, COST, now);
         }
     }
 
@@ -59,7 +95,7 @@ mod tests {
         while last < START.plus_millis(10_000) {
             let now = pace.next().max(last.plus_micros(SYNC_US));
             // One operation arrives every 100 µs.
-            pace.begin(usize::try_from(now.micros_since(last) / 100).unwrap(), now);
+            pace.begin(usize::try_from(now.micros_since(last) / 100).unwrap(), COST, now);
             last = now;
             commits += 1;
         }
@@ -70,7 +106,7 @@ mod tests {
     fn commits_that_have_not_waited_leave_one_pause() {
         let mut pace = CommitPace::default();
         for round in 0..1000 {
-            pace.begin(512, START.plus_micros(round * SYNC_US));
+            pace.begin(512, COST, START.plus_micros(round * SYNC_US));
         }
         assert!(pace.next() <= START.plus_micros(1000 * SYNC_US + COMMIT_PAUSE_US_MAX));
     }

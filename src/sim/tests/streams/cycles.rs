@@ -503,3 +503,61 @@ fn a_stream_with_many_consumers_is_deleted_in_many_steps() {
     world.pass(1000);
     assert_eq!((&world.take(deletion).unwrap().json()["success"], world.home.totals().consumers), (&json!(true), 1));
 }
+
+/// Returns the publishes per second of four clients that await each acknowledgement.
+fn awaited_rate(commit_us: u64) -> usize {
+    let mut world = World::new(1, 1, &json!({}));
+    world.commit_ms = 0;
+    world.access_us = commit_us / 2;
+    (0..4).for_each(|_| _ = world.send(FIRST, "q.a", "", ""));
+    let mut acknowledged_in_20_ms = || {
+        let mut acknowledged = 0;
+        for _ in 0..2000 {
+            world.pass_until(world.time.plus_micros(10));
+            for _ in std::mem::take(&mut world.received) {
+                world.send(FIRST, "q.a", "", "");
+                acknowledged += 1;
+            }
+        }
+        acknowledged
+    };
+    // This uses up the burst that an idle home allows.
+    acknowledged_in_20_ms();
+    50 * acknowledged_in_20_ms()
+}
+
+#[test]
+fn the_pace_of_commits_follows_the_speed_of_the_disk() {
+    let rates = [200, 40].map(awaited_rate);
+    assert!(rates[0].abs_diff(6_667) < 400 && rates[1].abs_diff(25_000) < 400, "{rates:?}");
+}
+
+/// Returns the number of messages in the third commit of a flood with payloads of 256 KiB.
+fn messages_in_a_commit(backlog_ms: u64, has_neighbour: bool) -> usize {
+    let mut world = World::new(1, 2, &json!({}));
+    world.backlog_ms = backlog_ms;
+    let payload = "x".repeat(256 * 1024);
+    if has_neighbour {
+        world.send(FIRST, "q.a", "", &payload);
+        world.pass(1);
+        world.send(SECOND, "q.a", "", "honest");
+        world.pass(5000);
+        world.received.clear();
+    }
+    let third = world.commits + 3;
+    while world.commits < third {
+        while world.home.has_room(FIRST) {
+            world.send(FIRST, "q.a", "", &payload);
+        }
+        world.pass_until(world.time.plus_micros(100));
+    }
+    world.pass(0);
+    world.received.iter().filter(|received| received.commits == third).count()
+}
+
+#[test]
+fn only_a_lone_tenant_on_a_fast_disk_gets_long_commits() {
+    assert_eq!(messages_in_a_commit(10, false), 16);
+    assert_eq!(messages_in_a_commit(10, true), 4);
+    assert_eq!(messages_in_a_commit(100, false), 4);
+}

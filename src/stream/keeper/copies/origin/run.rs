@@ -10,7 +10,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::limits::{COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS};
+use glocal_core::limits::{
+    COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS, RELIABLE_WINDOW_BYTES_MAX,
+};
 use glocal_core::time::Time;
 
 use super::history::Continuation;
@@ -114,6 +116,8 @@ pub(super) struct Window {
     size_bytes: usize,
     /// Limit that the copy has asked for.
     asked_bytes: usize,
+    /// Shortest time in which a batch was confirmed, in microseconds.
+    least_rtt_micros: u64,
     /// Encoded size of the largest batch that was recently confirmed in time, in bytes, and the time at which this estimate expires.
     carried_bytes: usize,
     carried_until: Time,
@@ -240,6 +244,7 @@ impl Window {
             used_bytes: 0,
             size_bytes: COPY_WINDOW_BYTES_MIN,
             asked_bytes: asked_bytes(request),
+            least_rtt_micros: u64::MAX,
             carried_bytes: 0,
             carried_until: Time::default(),
         }
@@ -275,10 +280,15 @@ impl Window {
                 self.carried_bytes = sent.encoded_bytes;
                 self.carried_until = now.plus_millis(COPY_FAST_LINK_MS);
             }
-            if is_late {
+            let rtt_micros = now.micros_since(sent.at);
+            self.least_rtt_micros = self.least_rtt_micros.min(rtt_micros);
+            // Only a path that holds more than the usual window, without a queue, needs a larger one.
+            let is_queued = rtt_micros - self.least_rtt_micros >= self.least_rtt_micros / 2;
+            let bytes_max = if is_queued { COPY_WINDOW_BYTES_MAX } else { RELIABLE_WINDOW_BYTES_MAX };
+            if is_late || self.size_bytes > bytes_max {
                 self.size_bytes = self.size_bytes.saturating_sub(sent.bytes / 2).max(COPY_WINDOW_BYTES_MIN);
             } else if is_tried {
-                self.size_bytes = (self.size_bytes + sent.bytes).min(COPY_WINDOW_BYTES_MAX);
+                self.size_bytes = (self.size_bytes + sent.bytes).min(bytes_max);
             }
         }
         self.confirmed = mark;
@@ -298,5 +308,38 @@ fn asked_bytes(request: &Request) -> usize {
 impl fmt::Debug for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "run {} at {:?}, confirmed up to {}", self.number, self.cursor, self.confirmed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::COPY_BATCH_BYTES;
+
+    /// Sends a backlog over a path for a minute. Returns the unconfirmed data at the end, rounded to MiB.
+    fn window_mib(mbit_per_s: u64, rtt_ms: u64, asked_mib: u64) -> usize {
+        let mut window = Window::new(&Request { window_bytes: asked_mib << 20, ..Request::default() });
+        let mut confirmations = VecDeque::new();
+        let mut now = Time::default();
+        let mut link_free_at = now;
+        while now < Time::from_millis(60_000) {
+            while window.has_room() {
+                link_free_at = link_free_at.max(now).plus_micros(8 * COPY_BATCH_BYTES as u64 / mbit_per_s);
+                let confirmed_at = link_free_at.plus_millis(rtt_ms);
+                window.send(confirmed_at.0, COPY_BATCH_BYTES, now);
+                confirmations.push_back(confirmed_at);
+            }
+            now = confirmations.pop_front().unwrap();
+            assert!(window.confirm(now.0, now));
+        }
+        (window.used_bytes + (1 << 19)) >> 20
+    }
+
+    #[test]
+    fn only_a_long_and_fast_path_gets_a_large_window_and_only_within_the_budget_of_the_copy() {
+        assert_eq!(window_mib(200, 600, 8), 8);
+        assert_eq!(window_mib(200, 600, 3), 3);
+        assert_eq!(window_mib(100, 40, 8), 2);
+        assert_eq!(window_mib(1000, 1, 8), 2);
     }
 }
