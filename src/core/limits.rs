@@ -255,8 +255,9 @@ pub const PEM_BYTES_MAX: usize = 1024 * 1024;
 pub const SEND_WINDOW_PACKETS_FIRST: u64 = 10;
 /// Size to which the send window of a bridge may grow before it has measured a rate, in bytes.
 pub const SEND_WINDOW_BYTES_INITIAL: u64 = 128 * 1024;
-/// Largest send window of one bridge, in bytes. It also limits the bytes that QUIC keeps behind lost packets.
-pub const SEND_WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Largest send window of a bridge that has [borrowed](crate::queue::sched::WindowLimit) no memory, in bytes. It also limits the
+/// bytes that QUIC keeps behind lost packets.
+pub const SEND_WINDOW_BYTES_BASE: u64 = 4 * 1024 * 1024;
 /// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2 MB/s.
 pub const FLOOD_REST_MS_MAX: u64 = 32;
 /// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a busy machine.

@@ -36,7 +36,8 @@ use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
 use glocal_wire::control::{
-    BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, FEATURE_WAKE, Ready,
+    BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, FEATURE_WAKE, FEATURE_WIDE_STREAMS,
+    Ready,
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -44,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 use crate::edges::attach::DialId;
 use crate::edges::status::{ConnectionState, EdgeStatus, Failure, Holder};
+use crate::os::handoff::Handoff;
 use crate::trust::{PeerChain, Usage};
 
 pub(crate) use accept::{TunnelServer, serve};
@@ -213,7 +215,7 @@ async fn exchange_hello(
 
 /// Adds the features that the node implements, and not the engine.
 const fn with_features(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
-    hello.features |= FEATURE_WAKE;
+    hello.features |= FEATURE_WAKE | FEATURE_WIDE_STREAMS;
     hello.features |= match pace {
         Pace::Fast => 0,
         Pace::Calm => FEATURE_CALM,
@@ -410,7 +412,11 @@ async fn carry(
     let write = async {
         match &queues {
             Some(queues) => match dedicated::pump(context, link, queues, lane_writer).await {},
-            None => writer::run(context, connection, link, &path, lane_writer).await,
+            None => {
+                let writer =
+                    writer::run(context.clone(), connection.clone(), Arc::clone(link), Arc::clone(&path), lane_writer);
+                Handoff::new(writer).await
+            }
         }
     };
     let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path, features };
@@ -419,7 +425,7 @@ async fn carry(
     let ended = tokio::select! {
         biased;
         () = cancel.cancelled() => replaced(),
-        ended = path.watch(context.clock, status, |measured| status.update(|state| measured.apply(state))) => ended,
+        ended = path.watch(context, status, |measured| status.update(|state| measured.apply(state))) => ended,
         never = path.report_silence(context, status) => match never {},
         ended = conversation.run(&mut follower, control, to_answer) => ended,
         ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,

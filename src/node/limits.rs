@@ -20,9 +20,9 @@ pub const NATIVE_WINDOW_BYTES_MIN: u32 = 64 * 1024;
 /// Smallest send window of a native QUIC session, in bytes.
 pub const NATIVE_SEND_WINDOW_BYTES_MIN: u32 = 64 * 1024;
 /// Receive window of one bridge stream, in bytes: above any send window, since a receiver never stops reading.
-pub const BRIDGE_STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+pub const BRIDGE_STREAM_WINDOW_BYTES: u32 = BRIDGE_WINDOW_BYTES;
 /// Receive window of one bridge, in bytes. It only bounds the memory that a peer with gaps in its streams can use here, and never
-/// slows a peer. It is four times [`glocal_core::limits::SEND_WINDOW_BYTES_MAX`].
+/// slows a peer. It exceeds every [`glocal_core::queue::sched::WindowLimit`].
 pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Idle time after which QUIC itself closes a bridge, in milliseconds. It applies during the handshake. Later the broker's own
 /// check is faster, and informs the peer.

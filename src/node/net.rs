@@ -7,6 +7,7 @@ pub mod handshakes;
 pub(crate) mod hello;
 pub(crate) mod quic_driver;
 pub(crate) mod read_ahead;
+mod send_batch;
 pub mod sockets;
 pub(crate) mod tunnel;
 pub mod websocket;

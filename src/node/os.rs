@@ -5,6 +5,7 @@ pub mod clock;
 pub mod descriptors;
 pub(crate) mod fine_timer;
 pub mod gauge;
+pub(crate) mod handoff;
 pub mod last_backup;
 pub mod live;
 pub mod owner;

@@ -21,6 +21,7 @@ use smallvec::SmallVec;
 
 use crate::limits::TURN_PLACES_SPARE;
 use crate::os::clock::Stopwatch;
+use crate::os::handoff;
 
 /// Processor time between two polls of the sockets if no other connection has work, in nanoseconds.
 /// It exceeds the time of a single message with cold caches, for which an additional poll
@@ -60,7 +61,10 @@ pub fn session_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtim
         builder.worker_threads(threads);
     }
     // While a thread sleeps, it or another one waits for the sockets.
-    builder.on_thread_unpark(|| SINCE_LOOK.set(0));
+    builder.on_thread_unpark(|| {
+        SINCE_LOOK.set(0);
+        handoff::note_unpark();
+    });
     builder.enable_all().build()
 }
 

@@ -72,6 +72,8 @@ pub const FEATURE_PATCHES: u64 = 32;
 pub const FEATURE_CALM: u64 = 64;
 /// Bit in [`BridgeHello::features`]: a [`Ping`] from the sender's controller makes the sender call that controller.
 pub const FEATURE_WAKE: u64 = 128;
+/// Bit in [`BridgeHello::features`]: each of the sender's data streams has a receive window of 16 MiB.
+pub const FEATURE_WIDE_STREAMS: u64 = 256;
 
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {

@@ -21,6 +21,7 @@ mod pace;
 mod session;
 mod urgent;
 mod window;
+mod window_limit;
 
 use bytes::Bytes;
 
@@ -31,6 +32,7 @@ pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
 pub use session::{ControlOverflow, SessionLanes};
 pub use urgent::{AckedFlow, CumulativeAck, Order};
 pub use window::{Delivered, SendWindow};
+pub use window_limit::{PathSample, WindowLimit};
 
 use crate::keys::TenantKey;
 use crate::name::Class;

@@ -42,7 +42,7 @@ mod reading;
 mod reserved;
 mod trim;
 
-pub use aside::Aside;
+pub use aside::{Aside, Loan};
 pub(crate) use names::Claim;
 use names::Holdings;
 pub use names::{NameClaim, Owner};
@@ -90,6 +90,8 @@ pub struct Pool {
     /// Part of the charged memory for messages that sessions read.
     reading: AtomicUsize,
     aside: AtomicUsize,
+    /// Part of `aside` that is in [`Loan`]s.
+    lent: AtomicUsize,
     node_max: AtomicUsize,
     tenant_max: AtomicUsize,
     /// Accounts by tenant key, for callers that know only the key.
@@ -110,6 +112,7 @@ impl Pool {
             usage: Usage::default(),
             reading: AtomicUsize::new(0),
             aside: AtomicUsize::new(0),
+            lent: AtomicUsize::new(0),
             node_max: AtomicUsize::new(bounds.node_bytes),
             tenant_max: AtomicUsize::new(bounds.tenant_bytes),
             accounts: RwLock::default(),

@@ -18,11 +18,12 @@ use bytes::BytesMut;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::PATH_ANSWERS_MAX;
 use glocal_core::mesh::edge::Pace;
+use glocal_core::queue::sched::{PathSample, WindowLimit};
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::bridge::liveness::{Liveness, PathProbes, Pulse};
 use glocal_engine::driver::Command;
-use glocal_wire::control::FEATURE_PATH_PROBE;
+use glocal_wire::control::{FEATURE_PATH_PROBE, FEATURE_WIDE_STREAMS};
 use glocal_wire::slice::probe_slice;
 use parking_lot::Mutex;
 use quinn::FrameStats;
@@ -33,7 +34,7 @@ use super::ended::Ended;
 use crate::context::Context;
 use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::limits::SILENCE_LOG_MS;
-use crate::os::clock::Clock;
+use crate::net::congestion::Window;
 
 /// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
 const LIVENESS_CHECK_MS: u64 = 100;
@@ -69,6 +70,8 @@ pub(super) struct Path {
     /// `bridge_grace_ms`.
     grace_ms: u64,
     pace: Pace,
+    /// `None` if the window must keep its base limit. A write that waited for the peer's receive window would stop all tenants.
+    growing_window: Option<Window>,
 }
 
 impl Path {
@@ -94,13 +97,16 @@ impl Path {
             is_unread: AtomicBool::new(false),
             grace_ms,
             pace,
+            growing_window: Window::of(connection).filter(|_| features & FEATURE_WIDE_STREAMS != 0),
         };
         (path, to_answer)
     }
 
     /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's state.
-    /// Each check also adds the connection's bytes to the counters of its edge.
-    pub(super) async fn watch(&self, clock: Clock, edge: &EdgeStatus, update: impl Fn(Measured)) -> Ended {
+    /// Each check also adds the connection's bytes to the counters of its edge, and adapts the limit of its send window.
+    pub(super) async fn watch(&self, context: &Context, edge: &EdgeStatus, update: impl Fn(Measured)) -> Ended {
+        let clock = context.clock;
+        let mut limit = WindowLimit::default();
         let mut remote = self.connection.remote_address();
         let mut sent = 0;
         let mut arrived = 0;
@@ -121,6 +127,12 @@ impl Path {
             edge.received_bytes.add(stats.udp_rx.bytes - arrived);
             sent = stats.udp_tx.bytes;
             arrived = stats.udp_rx.bytes;
+            if let Some(window) = &self.growing_window {
+                let lost_packets = stats.path.lost_packets;
+                let sample = PathSample { in_flight_bytes: window.used_bytes(), lost_packets, rtt_micros };
+                limit.follow(sample, context.shared.tenants().memory(), now);
+                window.set_limit(&self.connection, limit.bytes());
+            }
             if let Some(probes) = &self.probes {
                 let is_queued =
                     self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);

@@ -14,13 +14,18 @@ use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
 use crate::edges::status::Failure;
+use crate::os::handoff::Handoff;
+
+mod input;
+
+use input::Input;
 
 /// Number of announced senders that the thread of a bridge frees itself, in about 200 µs.
 const FREED_SENDERS_MAX: usize = 500;
 
-/// Maximum number of chunks that are read from a stream at once. QUIC returns one chunk for each packet, and a
-/// packet holds only a few messages, too few for a batch.
-const CHUNKS: usize = 48;
+/// Time for which a reader works without yielding, in microseconds. With less, QUIC would receive faster than the reader
+/// delivers, and the stream's tenants would wait behind each other in its buffer.
+const BUSY_MICROS_MAX: u64 = 400;
 
 /// Reads the peer's data streams in tasks of `streams`, until one of them ends the bridge.
 pub(super) async fn run(
@@ -33,45 +38,41 @@ pub(super) async fn run(
     let mut accepted = 0;
     loop {
         tokio::select! {
-            stream = connection.accept_uni(), if accepted < BRIDGE_STREAMS => match stream {
-                Ok(stream) => {
-                    accepted += 1;
-                    streams.spawn(read(context.clone(), stream, Arc::clone(incoming), Arc::clone(path)));
-                }
-                Err(error) => return closed(&error),
-            },
-            Some(ended) = streams.join_next() => {
-                return ended.unwrap_or_else(|error| Ended::new(Failure::Fault, error));
-            }
-        }
+                   stream = connection.accept_uni(), if accepted < BRIDGE_STREAMS => match stream {
+                       Ok(stream) => {
+                           accepted += 1;
+                           let reader = read(context.clone(), stream, Arc::clone(incoming), Arc::clone(path));
+        streams.spawn(Handoff::new(reader));
+                       }
+                       Err(error) => return closed(&error),
+                   },
+                   Some(ended) = streams.join_next() => {
+                       return ended.unwrap_or_else(|error| Ended::new(Failure::Fault, error));
+                   }
+               }
     }
 }
 
 async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Incoming>, path: Arc<Path>) -> Ended {
     let Reader(reader) = &mut Reader(LaneReader::new(Arc::clone(&incoming)));
     let mut arrivals = Arrivals::default();
-    let mut chunks = [const { Bytes::new() }; CHUNKS];
+    let mut input = Input::default();
+    let mut busy_micros = 0;
     loop {
-        let read = stream.read_chunks(&mut chunks);
+        let read = input.next(&mut stream);
         // While a lane or a flush is behind, there is work to do even without new data.
         let is_behind = reader.is_behind() || arrivals.batch.is_behind();
-        let read = if is_behind { read.now_or_never().unwrap_or(Ok(Some(0))) } else { read.await };
-        let count = match read {
-            Ok(Some(count)) => count,
+        let read = if is_behind { read.now_or_never().unwrap_or(Ok(Some(Bytes::new()))) } else { read.await };
+        let piece = match read {
+            Ok(Some(piece)) => piece,
             Ok(None) => return Ended::new(Failure::Closed, "a data stream has ended"),
             Err(error) => return Ended::new(Failure::Closed, error),
         };
 
         let now = context.clock.now();
-        let mut read = Ok(());
-        for chunk in chunks.iter_mut().take(count) {
-            read = reader.on_chunk(std::mem::take(chunk), now, &mut arrivals);
-            if read.is_ok() && !arrivals.commands.is_empty() {
-                read = carry_out(&context, &incoming, &mut arrivals).await;
-            }
-            if read.is_err() {
-                break;
-            }
+        let mut read = reader.on_chunk(piece, now, &mut arrivals);
+        if read.is_ok() && !arrivals.commands.is_empty() {
+            read = carry_out(&context, &incoming, &mut arrivals).await;
         }
         if read.is_ok() {
             read = reader.catch_up(now, &mut arrivals);
@@ -84,8 +85,10 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
         if let Err(fault) = read.and(carry_out(&context, &incoming, &mut arrivals).await) {
             return Ended::new(Failure::Fault, format!("{}: {fault}", fault.code()));
         }
-        // The next round would not wait, and would keep the other streams and bridges from this thread.
-        if count == CHUNKS || reader.is_behind() || arrivals.batch.is_behind() {
+        // The next round may not wait, and would keep the other streams and bridges from this thread.
+        busy_micros += context.clock.now().micros_since(now);
+        if busy_micros >= BUSY_MICROS_MAX || reader.is_behind() || arrivals.batch.is_behind() {
+            busy_micros = 0;
             tokio::task::yield_now().await;
         }
     }

@@ -2,12 +2,14 @@
 //!
 //! A bridge must react to acknowledgements several times in a millisecond. On the threads of busy sessions, it would wait
 //! for all of them each time, and use only a fraction of its path. On threads of its own, the system wakes it as soon as
-//! data arrives.
+//! data arrives. While the broker is idle, a [direct handoff](handoff) saves the switch between the two runtimes.
 
 use std::num::NonZeroUsize;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+
+use crate::os::handoff;
 
 /// Number of tasks that run before sockets are polled again. It is low because bridges depend on fast input.
 const EVENT_INTERVAL: u32 = 16;
@@ -31,6 +33,7 @@ impl BridgeRuntime {
         // With one thread, the thread that waits for the stop signal also runs the tasks.
         let mut builder = if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
         builder.thread_name("bridges").event_interval(EVENT_INTERVAL).enable_all();
+        builder.on_thread_unpark(handoff::note_unpark);
         if threads > 1 {
             builder.worker_threads(threads);
         }

@@ -2,6 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -23,10 +24,10 @@ pub(super) const SWEEP: Duration = Duration::from_secs(10);
 
 /// Writes the contents of the lanes until the connection fails.
 pub(super) async fn run(
-    context: &Context,
-    connection: &quinn::Connection,
-    link: &Link,
-    path: &Path,
+    context: Context,
+    connection: quinn::Connection,
+    link: Arc<Link>,
+    path: Arc<Path>,
     mut writer: LaneWriter,
 ) -> Ended {
     let mut streams = Vec::with_capacity(BRIDGE_STREAMS);
@@ -37,16 +38,16 @@ pub(super) async fn run(
         }
     }
     let mut rest = FineTimer::new(context.clock);
-    let Some(window) = Window::of(connection) else { return without_window() };
+    let Some(window) = Window::of(&connection) else { return without_window() };
     let mut sweep = tokio::time::interval(SWEEP);
     sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut probe = tokio::time::interval(Duration::from_millis(PATH_PROBE_MS / 2));
     probe.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let writes = tokio::select! {
-            due = next(context, link, Some(&window), |lanes| {
+            due = next(&context, &link, Some(&window), |lanes| {
                 let fill_bytes = fit(&window, lanes);
-                writer.next(link, lanes, &context.shared, context.clock.now(), fill_bytes)
+                writer.next(&link, lanes, &context.shared, context.clock.now(), fill_bytes)
             }) => match due {
                 Due::Writes(writes) => writes,
                 Due::Later(until) => {

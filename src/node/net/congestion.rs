@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use glocal_core::limits::SEND_WINDOW_BYTES_BASE;
 use glocal_core::queue::sched::{Delivered, Flight, SendWindow};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
@@ -59,6 +60,8 @@ struct SharedWindow {
     packet_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
     configured: AtomicU64,
+    /// Largest window in bytes.
+    limit_bytes: AtomicU64,
     /// True while the link of the connection's tunnel loses many packets. Unset without a tunnel.
     tunnel_is_lossy: OnceLock<Arc<AtomicBool>>,
     is_idle: AtomicBool,
@@ -73,6 +76,7 @@ impl SharedWindow {
             rate: AtomicU64::new(0),
             packet_bytes: AtomicU64::new(window.packet_bytes()),
             configured: AtomicU64::new(0),
+            limit_bytes: AtomicU64::new(SEND_WINDOW_BYTES_BASE),
             tunnel_is_lossy: OnceLock::new(),
             is_idle: AtomicBool::new(true),
             was_idle: AtomicBool::new(true),
@@ -148,6 +152,7 @@ impl Controller for Measuring {
             };
             let configured = self.shared.configured.load(Ordering::Relaxed);
             self.window.set_rate((configured > 0).then_some(configured));
+            self.window.set_limit(self.shared.limit_bytes.load(Ordering::Relaxed));
             self.window.on_delivered(delivered, Time(micros(now, self.since)));
         }
         let flight = self.shared.adopt(&self.window, in_flight);
@@ -243,6 +248,18 @@ impl Window {
     /// Sets the configured rate of the edge in bytes per second.
     pub(crate) fn set_rate(&self, configured: Option<u64>) {
         self.0.configured.store(configured.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Sets the largest window of this window's connection, in bytes.
+    pub(crate) fn set_limit(&self, connection: &quinn::Connection, bytes: u64) {
+        if self.0.limit_bytes.swap(bytes, Ordering::Relaxed) != bytes {
+            connection.set_send_window(bytes);
+        }
+    }
+
+    /// Returns the number of bytes that are in flight, or are about to leave.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.0.flight.lock().used_bytes()
     }
 
     /// Returns the number of bytes that may be in flight.

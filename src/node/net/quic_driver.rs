@@ -15,6 +15,8 @@ use quinn::TokioRuntime;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::datagrams::Separated;
+use super::send_batch::{self, Batching};
+use crate::os::handoff::Handoff;
 
 tokio::task_local! {
     /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling it ends the task, and the task's end cancels it.
@@ -63,12 +65,15 @@ impl Driver {
 pub(crate) enum Runtime {
     /// For the port of clients, whose memory must be counted exactly.
     Clients,
-    /// For bridges, which read batches of datagrams without another copy.
+    /// For bridges, which send and read large batches of datagrams.
     Bridges,
 }
 
 impl quinn::Runtime for Runtime {
     fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        if *self == Self::Bridges {
+            task = Box::pin(Handoff::new(send_batch::drive(task)));
+        }
         let Ok(end) = END.try_with(CancellationToken::clone) else { return TokioRuntime.spawn(task) };
         tokio::spawn(async move {
             if end.run_until_cancelled(&mut task).await.is_none() {
@@ -85,7 +90,10 @@ impl quinn::Runtime for Runtime {
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
         let socket = TokioRuntime.wrap_udp_socket(socket)?;
-        Ok(if *self == Self::Clients { Arc::new(Separated::new(socket)) } else { socket })
+        Ok(match self {
+            Self::Clients => Arc::new(Separated::new(socket)),
+            Self::Bridges => Arc::new(Batching(socket)),
+        })
     }
 
     fn now(&self) -> Instant {

@@ -26,6 +26,7 @@ use crate::limits::{NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES};
 use crate::net::handshakes::{HandshakeSlot, Handshakes, Unfinished};
 use crate::net::quic_driver::Driver;
 use crate::net::read_ahead::ReadAhead;
+use crate::os::handoff::Handoff;
 use crate::os::random::rand_u64;
 use crate::session;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, require_alpn};
@@ -78,7 +79,8 @@ where
         // The socket must hold few bytes: they leave without priorities, and hide the speed at which the client reads.
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(TCP_UNSENT_BYTES);
-        context.tasks.spawn(context.turns.run(handshake(context.clone(), stream, place)));
+        let session = context.turns.run(handshake(context.clone(), stream, place));
+        context.tasks.spawn(Handoff::new(session));
     }
 }
 

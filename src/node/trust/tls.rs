@@ -16,7 +16,7 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
-    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_STREAMS, HANDSHAKES_MAX, KEEP_ALIVE_MS, SEND_WINDOW_BYTES_MAX, SESSION_PING_MS,
+    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_STREAMS, HANDSHAKES_MAX, KEEP_ALIVE_MS, SEND_WINDOW_BYTES_BASE, SESSION_PING_MS,
 };
 use glocal_core::name::{NodeId, TenantId};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
@@ -393,7 +393,7 @@ fn bridge_transport() -> Result<TransportConfig, TlsError> {
         .max_concurrent_uni_streams(VarInt::from_u32(u32::try_from(BRIDGE_STREAMS).unwrap_or(u32::MAX)))
         .stream_receive_window(VarInt::from_u32(BRIDGE_STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(BRIDGE_WINDOW_BYTES))
-        .send_window(SEND_WINDOW_BYTES_MAX)
+        .send_window(SEND_WINDOW_BYTES_BASE)
         .congestion_controller_factory(Arc::new(Controllers));
     Ok(transport)
 }

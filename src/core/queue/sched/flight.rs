@@ -81,6 +81,12 @@ impl Flight {
         (self.window_bytes + spare).saturating_add(self.bytes_of_unsent_micros())
     }
 
+    /// Returns the number of bytes that are in flight, or are about to leave.
+    #[must_use]
+    pub const fn used_bytes(&self) -> u64 {
+        self.in_flight_bytes + self.written_bytes
+    }
+
     /// Returns the send window in bytes.
     #[must_use]
     pub const fn window_bytes(&self) -> u64 {

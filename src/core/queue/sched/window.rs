@@ -23,7 +23,7 @@
 //! addition is not the default, because every tenant waits behind the bytes in the window.
 
 use crate::limits::{
-    SEND_BURST_MICROS_MIN, SEND_WINDOW_BYTES_INITIAL, SEND_WINDOW_BYTES_MAX, SEND_WINDOW_PACKETS_FIRST,
+    SEND_BURST_MICROS_MIN, SEND_WINDOW_BYTES_BASE, SEND_WINDOW_BYTES_INITIAL, SEND_WINDOW_PACKETS_FIRST,
     SEND_WINDOW_PACKETS_MIN,
 };
 use crate::time::Time;
@@ -73,6 +73,7 @@ pub struct SendWindow {
     packet_bytes: u64,
     /// Bytes that may be in flight. They follow [`Self::target`].
     bytes: u64,
+    limit_bytes: u64,
     /// Configured rate of the edge in bytes per second, if any.
     configured: Option<u64>,
     rate: Greatest,
@@ -110,7 +111,13 @@ impl SendWindow {
     #[must_use]
     pub fn new(packet_bytes: u64) -> Self {
         let packet_bytes = packet_bytes.max(1);
-        Self { packet_bytes, bytes: packet_bytes * SEND_WINDOW_PACKETS_FIRST, ..Self::default() }
+        let bytes = packet_bytes * SEND_WINDOW_PACKETS_FIRST;
+        Self { packet_bytes, bytes, limit_bytes: SEND_WINDOW_BYTES_BASE, ..Self::default() }
+    }
+
+    /// Sets the largest window in bytes, see [`super::WindowLimit`].
+    pub const fn set_limit(&mut self, bytes: u64) {
+        self.limit_bytes = bytes;
     }
 
     /// Sets the configured rate of the edge in bytes per second. With `None` the rate is measured.
@@ -320,7 +327,7 @@ impl SendWindow {
             // The rate is that of the last round, and the window has doubled since.
             filled.saturating_mul(4).max(SEND_WINDOW_BYTES_INITIAL)
         };
-        target.min(SEND_WINDOW_BYTES_MAX)
+        target.min(self.limit_bytes)
     }
 
     fn least_rtt_micros(&self) -> u64 {

@@ -9,6 +9,9 @@ use std::sync::atomic::Ordering;
 use super::Pool;
 use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS, ROUNDING_PARTS};
 
+/// Divisor of a node's memory: all loans together take at most that part.
+const LOANS_NODE_PARTS: usize = 8;
+
 /// Memory that one owner has set aside. It is given back on drop.
 #[derive(Debug)]
 pub struct Aside {
@@ -16,7 +19,23 @@ pub struct Aside {
     bytes: usize,
 }
 
+/// Memory that is set aside for an owner that can also work without it. It is given back on drop.
+#[derive(Debug)]
+pub struct Loan(Aside);
+
 impl Pool {
+    /// Sets `bytes` aside, unless the budget for loans is spent or half of the node's memory is taken.
+    #[must_use]
+    pub fn lend(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
+        let node_bytes = self.bounds().node_bytes;
+        if self.taken() + bytes > node_bytes / 2 {
+            return None;
+        }
+        let add = |lent: usize| Some(lent + bytes).filter(|sum| *sum <= node_bytes / LOANS_NODE_PARTS);
+        self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Loan(self.set_aside(bytes)))
+    }
+
     /// Takes `bytes` from the memory for messages.
     #[must_use]
     pub fn set_aside(self: &Arc<Self>, bytes: usize) -> Aside {
@@ -47,6 +66,12 @@ impl Pool {
 impl Drop for Aside {
     fn drop(&mut self) {
         self.pool.aside.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.0.pool.lent.fetch_sub(self.0.bytes, Ordering::Relaxed);
     }
 }
 

@@ -8,7 +8,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::name::TenantId;
 use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::shared::link::Link;
-use glocal_wire::control::{Control, TenantAttached};
+use glocal_wire::control::{Control, FEATURE_WIDE_STREAMS, TenantAttached};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -89,7 +89,9 @@ pub(super) async fn serve(
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
     // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not read it.
-    let (path, _) = Path::new(connection, 0, 1, context.config().bridge_grace_ms, link.edge().pace());
+    // Its window may grow with any peer, because a write that waits for the peer delays no other tenant.
+    let (path, _) =
+        Path::new(connection, FEATURE_WIDE_STREAMS, 1, context.config().bridge_grace_ms, link.edge().pace());
     let path = Arc::new(path);
     let mut readers = JoinSet::new();
     let ended = match control.writer.send(&TenantAttached { number }.into()).await {
@@ -97,7 +99,7 @@ pub(super) async fn serve(
             biased;
             () = admission.cancel.cancelled() => Ended::new(Failure::Closed, "closed by this broker: replaced, no longer \
              allowed, or without its bridge"),
-            ended = path.watch(context.clock, status, |measured| status.tenant(tenant, |state| measured.apply(state))) => ended,
+            ended = path.watch(context, status, |measured| status.tenant(tenant, |state| measured.apply(state))) => ended,
             ended = converse(bridge, &attached, &mut control, &admission, opened) => ended,
             ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
             ended = write(connection, link, tenant, opening) => ended,
