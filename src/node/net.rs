@@ -1,6 +1,7 @@
 //! Sockets, and the QUIC and TLS code that connections of clients (*sessions*) and between brokers (*bridges*) share.
 
 pub mod arrivals;
+mod bridge_socket;
 pub(crate) mod congestion;
 mod datagrams;
 pub mod handshakes;

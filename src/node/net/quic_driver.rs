@@ -14,6 +14,7 @@ use futures_util::FutureExt as _;
 use quinn::TokioRuntime;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::bridge_socket::BridgeSocket;
 use super::datagrams::Separated;
 use super::send_batch::{self, Batching};
 use crate::os::handoff::Handoff;
@@ -89,10 +90,9 @@ impl quinn::Runtime for Runtime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
-        let socket = TokioRuntime.wrap_udp_socket(socket)?;
         Ok(match self {
-            Self::Clients => Arc::new(Separated::new(socket)),
-            Self::Bridges => Arc::new(Batching(socket)),
+            Self::Clients => Arc::new(Separated::new(TokioRuntime.wrap_udp_socket(socket)?)),
+            Self::Bridges => Arc::new(Batching(Arc::new(BridgeSocket::new(socket)?))),
         })
     }
 

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 /// Maximum number of chunks that are read from a stream at once.
 const CHUNKS: usize = 48;
-/// Largest piece, in bytes. A lane delivers this much in a round even if its messages are tiny.
+/// Largest piece, in bytes: one read of Ethernet packets, and far less than the backlog limit of a lane.
 const PIECE_BYTES_MAX: usize = CHUNKS * 1500;
 
 /// Chunks that were read from a stream, and are not processed yet.
