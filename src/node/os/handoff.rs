@@ -9,7 +9,7 @@
 //! - Both futures are wrapped in [`Handoff`].
 //! - All threads of the woken future's runtime sleep, so the future overtakes no other work.
 //! - The waking thread has itself slept less than [`AWAKE_MAX`] ago, so it has no backlog.
-//! - The last polls of both futures were shorter than that.
+//! - The woken future is *brief*. A handoff that takes [`AWAKE_MAX`] ends that, until a poll on the future's own runtime is shorter.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -56,7 +56,7 @@ struct Task<T> {
     owner: AtomicWaker,
     runtime: Handle,
     workers: RuntimeMetrics,
-    /// True if the last poll was shorter than [`AWAKE_MAX`].
+    /// True if the last measured poll was shorter than [`AWAKE_MAX`].
     is_brief: AtomicBool,
 }
 
@@ -82,7 +82,7 @@ impl<T: Send + 'static> Handoff<T> {
             owner: AtomicWaker::new(),
             workers: runtime.metrics(),
             runtime,
-            is_brief: AtomicBool::new(false),
+            is_brief: AtomicBool::new(true),
         };
         Self { task: Arc::new(task) }
     }
@@ -95,10 +95,13 @@ impl<T: Send + 'static> Future for Handoff<T> {
         let task = &self.task;
         task.owner.register(cx.waker());
         let mut state = task.state.lock();
-        let began = Instant::now();
-        let may_hand_off = task.is_brief.load(Ordering::Relaxed) && has_time(began);
-        let was_collecting = IS_COLLECTING.replace(may_hand_off);
-        task.poll(&mut state, began);
+        let was_collecting = IS_COLLECTING.replace(true);
+        // Most messages stay on one runtime, and should not pay for reading the clock.
+        if task.is_brief.load(Ordering::Relaxed) {
+            task.poll(&mut state);
+        } else {
+            task.poll_measured(&mut state, Instant::now());
+        }
         let result = state.take_result();
         drop(state);
 
@@ -123,12 +126,16 @@ impl<T> Drop for Handoff<T> {
 }
 
 impl<T: Send + 'static> Task<T> {
+    fn poll_measured(self: &Arc<Self>, state: &mut State<T>, began: Instant) {
+        self.poll(state);
+        self.is_brief.store(began.elapsed() < AWAKE_MAX, Ordering::Relaxed);
+    }
+
     /// Polls the future unless it has ended. A panic is kept for the owner, because it must not end another task.
-    fn poll(self: &Arc<Self>, state: &mut State<T>, began: Instant) {
+    fn poll(self: &Arc<Self>, state: &mut State<T>) {
         let State::Running(future) = state else { return };
         let waker = Waker::from(Arc::clone(self));
         let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
-        self.is_brief.store(began.elapsed() < AWAKE_MAX, Ordering::Relaxed);
         match polled {
             Ok(Poll::Pending) => {}
             Ok(Poll::Ready(value)) => *state = State::Ended(Ok(value)),
@@ -150,7 +157,7 @@ impl<T: Send + 'static> Wake for Task<T> {
 
     fn wake_by_ref(self: &Arc<Self>) {
         let has_room = IS_COLLECTING.get() && WAITING.with_borrow(VecDeque::len) < WAITING_MAX;
-        if has_room && self.is_brief.load(Ordering::Relaxed) && self.is_runtime_asleep() {
+        if has_room && self.is_brief.load(Ordering::Relaxed) && self.is_runtime_asleep() && has_time(Instant::now()) {
             WAITING.with_borrow_mut(|waiting| waiting.push_back(Arc::<Self>::clone(self)));
         } else {
             self.owner.wake();
@@ -165,7 +172,7 @@ impl<T: Send + 'static> Woken for Task<T> {
         let Some(mut state) = state else { return self.owner.wake() };
         // Timers, sockets and tasks that the future creates belong to its own runtime.
         let _entered = self.runtime.enter();
-        self.poll(&mut state, began);
+        self.poll_measured(&mut state, began);
         let has_ended = matches!(*state, State::Ended(_));
         drop(state);
         if has_ended {

@@ -39,7 +39,6 @@ impl<T: Send + 'static> Sleeper<T> {
             assert!(began.elapsed() < PATIENCE);
             thread::yield_now();
         }
-        task.is_brief.store(true, Ordering::Relaxed);
         Self { runtime, task, signal: Some(signal), result }
     }
 
@@ -52,7 +51,6 @@ impl<T: Send + 'static> Sleeper<T> {
             signal.send(()).unwrap();
             DEADLINE.set(Some(Instant::now() + time_left));
         });
-        waking.task.is_brief.store(true, Ordering::Relaxed);
         DEADLINE.set(Some(Instant::now() + PATIENCE));
         waking.now_or_never().unwrap();
     }
@@ -83,7 +81,7 @@ fn a_thread_that_has_run_out_of_time_wakes_the_owner() {
 #[test]
 fn a_future_whose_last_poll_was_long_stays_on_its_runtime() {
     let mut sleeper = Sleeper::new(this_thread);
-    sleeper.task.poll(&mut sleeper.task.state.lock(), Instant::now() - AWAKE_MAX);
+    sleeper.task.poll_measured(&mut sleeper.task.state.lock(), Instant::now() - AWAKE_MAX);
     sleeper.wake(PATIENCE);
     assert_ne!(sleeper.join().unwrap(), this_thread());
 }
@@ -101,9 +99,9 @@ fn a_future_does_not_overtake_the_work_of_a_busy_runtime() {
 
 #[test]
 fn a_panic_ends_the_owner_and_not_the_waking_task() {
-    let mut sleeper = Sleeper::new(|| std::panic::panic_any(this_thread()));
+    let mut sleeper = Sleeper::<()>::new(|| std::panic::panic_any(this_thread()));
     sleeper.wake(PATIENCE);
-    let panic = sleeper.join().map(|()| ()).unwrap_err().into_panic();
+    let panic = sleeper.join().unwrap_err().into_panic();
     assert_eq!(panic.downcast_ref(), Some(&this_thread()));
 }
 
