@@ -56,7 +56,11 @@ async fn messages_of_every_class_cross_two_hops_once_and_in_order() {
             alice.publish_with(publish).await.unwrap();
         }
         for number in 0..MANY {
-            assert_eq!(payload(&mut of_anna).await, format!("{class} {number}"));
+            let Ok(message) = tokio::time::timeout(crate::support::patience(), of_anna.next()).await else {
+                let bridges = mesh.global.metric("glocal_edge_ups_total", &[]).await;
+                panic!("{class} {number} is missing after {bridges} bridges; drops: {:?}", drops(&mesh).await);
+            };
+            assert_eq!(message.unwrap().payload(), format!("{class} {number}").as_bytes());
         }
     }
     nothing_else(&alice, &mut of_anna, "orders.mark").await;

@@ -89,13 +89,13 @@ async def warnings_of_far_streams(pair: Glocals) -> None:
     """'stream create' and 'status' warn of a stream of the home for the devices of a site, until the site has one"""
     await pair.await_crossing()
     printed = await pair.hub.broker.as_agent("acme/app", "stream", "create", "orders")
-    expect("warning: if MQTT devices at the site plant" in printed and "--site plant" in printed, printed)
+    expect("warning: if MQTT devices at the site plant" in printed and "--at-sites --update" in printed, printed)
     await pair.await_crossing()
     site = pair.site.broker
     expect("devices of" not in await site.command("status"), "the site warns without a device")
     await (await pair.site.client()).publish("orders/press", b"1")
     status = await site.command("status")
-    expect("devices of acme publish to orders.>" in status and "--site plant" in status, status)
+    expect("devices of acme publish to orders.>" in status and "--at-sites --update" in status, status)
 
     for name in ("orders", "alarms"):
         await site.as_agent("acme/app", "stream", "create", name, "--site", "plant")
