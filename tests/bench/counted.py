@@ -52,19 +52,31 @@ def running(binary, wrapper, *settings):
     """Runs a broker of `glocal init` under a command. At the end, it stops in order and makes its last checkpoint."""
     with tempfile.TemporaryDirectory(prefix="glocal-counted.") as name:
         home = Path(name)
-        environment = {"PATH": os.environ["PATH"], "HOME": name, "GLIBC_TUNABLES": TUNABLES}
+        environment = environment_of(home)
         subprocess.run([binary, "init", "--dir", home, "--no-start"], env=environment, check=True, capture_output=True)
-        ports = {key: free_port() for key in PORTS}
-        settings = [*settings, f"ready_file={home}/ready", "ops_listen=127.0.0.1:0", "busy_poll_us=0", "lame_duck_ms=0"]
-        settings += [f"{key}={port}" for key, port in ports.items()]
-        command = [*wrapper, binary, "run", "-c", home / "node.toml", *(f"-D{setting}" for setting in settings)]
-        log = home / "broker.log"
-        with log.open("w") as output, subprocess.Popen(command, env=environment, stderr=output) as broker:
-            try:
-                wait_for("the broker starts", lambda: (home / "ready").exists() or broker.poll() is not None, PATIENCE_S)
-                assert broker.poll() is None, log.read_text()
-                yield CountedBroker(broker.pid, ports, home / ".config/glocal/keys/admin", environment)
-                broker.send_signal(signal.SIGTERM)
-                assert broker.wait(PATIENCE_S) == 0, log.read_text()
-            finally:
-                broker.kill()
+        with running_in(binary, home, PORTS, wrapper, *settings) as broker:
+            yield broker
+
+
+def environment_of(home):
+    return {"PATH": os.environ["PATH"], "HOME": str(home), "GLIBC_TUNABLES": TUNABLES}
+
+
+@contextlib.contextmanager
+def running_in(binary, home, port_keys, wrapper, *settings):
+    """Runs the broker whose `node.toml` is in `home`. The settings in `port_keys` get free ports."""
+    environment = environment_of(home)
+    ports = {key: free_port() for key in port_keys}
+    settings = [*settings, f"ready_file={home}/ready", "ops_listen=127.0.0.1:0", "busy_poll_us=0", "lame_duck_ms=0"]
+    settings += [f"{key}={port}" for key, port in ports.items()]
+    command = [*wrapper, binary, "run", "-c", home / "node.toml", *(f"-D{setting}" for setting in settings)]
+    log = home / "broker.log"
+    with log.open("w") as output, subprocess.Popen(command, env=environment, stderr=output) as broker:
+        try:
+            wait_for("the broker starts", lambda: (home / "ready").exists() or broker.poll() is not None, PATIENCE_S)
+            assert broker.poll() is None, log.read_text()
+            yield CountedBroker(broker.pid, ports, home / ".config/glocal/keys/admin", environment)
+            broker.send_signal(signal.SIGTERM)
+            assert broker.wait(PATIENCE_S) == 0, log.read_text()
+        finally:
+            broker.kill()

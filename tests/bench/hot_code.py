@@ -1,6 +1,6 @@
 """Prints src/hot_code.ld, the linker script that puts the functions of a single message next to each other.
 
-It runs the cases of single.py with a release build, and lists each function that callgrind has seen for many of the messages.
+It runs the cases of single.py and bridged.py with a release build, and lists each function that callgrind has seen for many of the messages.
 """
 
 import argparse
@@ -10,10 +10,11 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+import bridged
 import counted
 import single
 
-CASES = ("mqtt,qos=0", "mqtt,qos=1", "nats")
+CASES = ("mqtt,qos=0", "mqtt,qos=1", "nats", "bridge")
 CALLS_MIN = single.MESSAGES // 4
 # A pattern matches all instances of a generic function. Patterns with more bytes come last, so that they do not separate the others.
 DENSE_BYTES_MAX = 4096
@@ -30,7 +31,11 @@ def profile_of(binary, case):
     with tempfile.TemporaryDirectory(prefix="glocal-hot.") as name:
         profile = Path(name) / "profile"
         options = ("--demangle=no", "--compress-strings=no", "--separate-recs=1")
-        single.count_messages(binary, case, counted.callgrind(profile, *options))
+        wrapper = counted.callgrind(profile, *options)
+        if case == "bridge":
+            bridged.count_messages(binary, wrapper)
+        else:
+            single.count_messages(binary, case, wrapper)
         return profile.read_text()
 
 

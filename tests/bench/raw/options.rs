@@ -94,6 +94,9 @@ pub(crate) struct Pair {
     /// Number of subjects, used in turn. With as many as messages, none repeats.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(crate) subjects: u64,
+    /// Publishes in the class `bulk`. It needs the NATS protocol, where the class is a header that nats-server passes on.
+    #[arg(long)]
+    pub(crate) bulk: bool,
 }
 
 #[derive(Debug, Args)]

@@ -25,7 +25,12 @@ pub(crate) fn run(pair: &Pair) -> Result<()> {
     let mut subscriber = dialer.connect(at).context("the subscriber")?;
     subscriber.subscribe(if pair.subjects > 1 { SUBJECTS } else { SUBJECT }, 1, false)?;
     let mut publisher = dialer.connect(&pair.target.server).context("the publisher")?;
-    let message = dialer.protocol.message(SUBJECT, b"", &vec![b'x'; pair.size])?;
+    let payload = vec![b'x'; pair.size];
+    let message = if pair.bulk {
+        dialer.protocol.bulk_message(SUBJECT, &payload)?
+    } else {
+        dialer.protocol.message(SUBJECT, b"", &payload)?
+    };
     let message_bytes = await_path(&mut publisher, &mut subscriber, &message)?;
     let mut counter = Counter::new(dialer.protocol, message_bytes, BUFFER_BYTES);
 
@@ -113,10 +118,15 @@ fn write_number(digits: &mut [u8], mut number: u64) {
 }
 
 fn receive(subscriber: &mut Client, counter: &mut Counter, count: u64, progress: &Progress) -> Result<()> {
+    let mut moved = Instant::now();
     while counter.received < count {
         ensure!(!progress.failed.load(Ordering::Acquire), "the publisher has failed");
-        ensure!(counter.read(&mut subscriber.stream)?, "nothing comes any more: {} of {count}", counter.received);
-        progress.received.store(counter.received, Ordering::Release);
+        let has_read = counter.read(&mut subscriber.stream)?;
+        // The broker's pings alone would keep the socket from timing out after a loss.
+        if progress.received.swap(counter.received, Ordering::Release) < counter.received {
+            moved = Instant::now();
+        }
+        ensure!(has_read && moved.elapsed() < SILENCE, "nothing comes any more: {} of {count}", counter.received);
     }
     ensure!(counter.received == count, "{} messages arrived, not {count}", counter.received);
     Ok(())

@@ -9,6 +9,7 @@ use glocal_load::report::Report;
 
 use crate::client::{Client, Dialer};
 use crate::options::Request;
+use crate::pair::await_path;
 use crate::wire::{Seen, answers};
 
 const SUBJECT: &str = "bench.request";
@@ -26,6 +27,12 @@ pub(crate) fn run(request: &Request) -> Result<()> {
     let payload = vec![b'x'; request.size];
     let question = dialer.protocol.message(SUBJECT, inbox.as_bytes(), &payload)?;
     let answer = dialer.protocol.message(&inbox, b"", &payload)?;
+
+    if request.target.subscribe_at.is_some() {
+        // Each subscription must reach the other broker first.
+        await_path(&mut requester, &mut responder, &question)?;
+        await_path(&mut responder, &mut requester, &answer)?;
+    }
 
     let (release, held) = mpsc::channel::<()>();
     let (report, times) = std::thread::scope(|scope| {

@@ -7,7 +7,10 @@ use glocal_core::name::Class;
 use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Ping, Pong, Subscribe};
 use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
-use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, encode_pub_into, encode_sub_into, next_server_op};
+use glocal_wire::nats::client::{
+    ClientLimits, ServerNext, ServerOp, encode_hpub_into, encode_pub_into, encode_sub_into, next_server_op,
+};
+use glocal_wire::nats::{CLASS_HEADER, HEADER_VERSION};
 
 mod mqtt;
 
@@ -126,12 +129,21 @@ impl Protocol {
         Ok(out.to_vec())
     }
 
+    /// Returns one publish in the class `bulk`.
+    pub(crate) fn bulk_message(self, name: &str, payload: &[u8]) -> Result<Vec<u8>> {
+        ensure!(self == Self::Nats, "--bulk needs --protocol nats");
+        let headers = [HEADER_VERSION, b"\r\n", CLASS_HEADER, b": bulk\r\n\r\n"].concat();
+        let mut out = BytesMut::new();
+        encode_hpub_into(&mut out, name.as_bytes(), b"", &headers, payload).map_err(|error| anyhow!("{error}"))?;
+        Ok(out.to_vec())
+    }
+
     /// Returns true if a message begins with these bytes, and false if they are too few to decide.
     pub(crate) fn is_message(self, bytes: &[u8]) -> bool {
         match self {
             Self::Native => bytes.get(4) == Some(&DataKind::Deliver.code()),
             Self::Bare => bytes.get(4) == Some(&DataKind::Publish.code()),
-            Self::Nats => bytes.first() == Some(&b'M'),
+            Self::Nats => matches!(bytes.first(), Some(b'M' | b'H')),
             Self::Mqtt => mqtt::is_publish(bytes),
         }
     }
