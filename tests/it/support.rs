@@ -23,7 +23,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Returns the time limit of the functions that wait.
-fn patience() -> Duration {
+pub(crate) fn patience() -> Duration {
     bounds::or_generous(PATIENCE, 3 * PATIENCE)
 }
 
