@@ -21,9 +21,11 @@ import sys
 import time
 from pathlib import Path
 
+from headline import write_readme
 from tables import TABLES, BrokenRun
 
 REPO = Path(__file__).resolve().parents[2]
+DOCUMENT = REPO / "docs/reference/performance.md"
 BLOCK = re.compile(r"(?P<head><!-- figures: (?P<name>\w+) -->\n`(?P<command>.*)`\n(?:\n\|.*\n\| ---.*\n)?)(?:\|.*\n)*")
 # A script also fails if it only misses a goal. Such a figure is published, but none of a broken run.
 FAULT = re.compile(r"^(FAIL|error:|Traceback).*", re.MULTILINE)
@@ -75,7 +77,7 @@ def main() -> None:
     )
     parser.add_argument("--only", action="append", metavar="TEXT", help="only the commands with this text; may be repeated")
     parser.add_argument("--saved", action="store_true", help="takes the outputs of the last run")
-    parser.add_argument("--document", type=Path, default=REPO / "docs/reference/performance.md", help="another document")
+    parser.add_argument("--document", type=Path, default=DOCUMENT, help="another document")
     parser.add_argument("--logs", type=Path, default=REPO / "target/figures", help="directory for the whole outputs")
     options = parser.parse_args()
 
@@ -96,6 +98,8 @@ def main() -> None:
             write(options.document, command, log)
         except BrokenRun as error:
             faults.append(f"error: '{command}' keeps its old figures: {error}")
+    if options.document == DOCUMENT:
+        write_readme()
     if faults:
         sys.exit("\n".join(faults))
 

@@ -29,6 +29,7 @@ One tenant floods a link, and another sends 100 messages/s. Needs root.
                     changing    40 ms; 10 and 2 Mbit/s in turns of 10 s
                     stalling    40 ms; carries nothing for 2 s of every 10 s
                     fast        100 Mbit/s and 10 ms
+                    satellite   200 Mbit/s and 600 ms
                     shared      40 ms, with a TCP flow beside the flood; the buffer holds 333 ms, as on all links above
                     shared-40   the same with a buffer of 40 ms
   --broker NAME   only these; by default all of:
@@ -63,7 +64,7 @@ while [ $# -gt 0 ]; do
 done
 if [ ${#LINKS[@]} -eq 0 ]; then
     LINKS=(40ms 40ms-1% 40ms-5% 100ms-0.1% 600ms 600ms-1% changing stalling)
-    [ "$MODE" = stay ] || LINKS+=(fast shared shared-40)
+    [ "$MODE" = stay ] || LINKS+=(fast satellite shared shared-40)
 fi
 if [ ${#BROKERS[@]} -eq 0 ]; then
     BROKERS=(udp tunnel)
@@ -77,6 +78,7 @@ describe() {
         changing) MBIT=6 OPTIONS=(--other-rate 2) ;;
         stalling) MBIT=8 OPTIONS=(--stall 2) ;;
         fast) MBIT=100 RTT_MS=10 OPTIONS=(--rate 100) ;;
+        satellite) MBIT=200 RTT_MS=600 OPTIONS=(--rate 200) ;;
         shared) ;;
         shared-40) OPTIONS=(--buffer 40) ;;
         *)
@@ -108,7 +110,7 @@ trap 'exit 130' INT TERM
 
 # start_measurement LINK BROKER
 start_measurement() {
-    local mode=$MODE
+    local mode=$MODE round_trips=15
     describe "$1"
     if [[ $1 == shared* ]]; then
         [[ $2 == udp || $2 == tunnel ]] || return 0
@@ -116,8 +118,9 @@ start_measurement() {
     fi
     while [ "$(jobs -pr | wc -l)" -ge "$JOBS" ]; do wait -n || true; done
     say "$1, $2 …" >&2
-    # A connection needs about 15 round trips to find the rate of its link.
-    "$HERE/links/measure.sh" "$mode" "$2" "$SECONDS_EACH" "$((3 + 15 * RTT_MS / 1000))" "${OPTIONS[@]}" >"$RESULTS/$1.$2" &
+    # A connection needs about 15 round trips to find the rate of its link, and as many again for the largest window.
+    [ "$1" != satellite ] || round_trips=30
+    "$HERE/links/measure.sh" "$mode" "$2" "$SECONDS_EACH" "$((3 + round_trips * RTT_MS / 1000))" "${OPTIONS[@]}" >"$RESULTS/$1.$2" &
 }
 
 calculate() { awk "BEGIN { printf \"%.2f\", $1 }"; }
@@ -132,6 +135,7 @@ judge() {
     goal "$name.lost" "$6" most 0
     [ "$MODE" != stay ] || return 0
     if [ "$name" = fast.tunnel ] && other=$(flood_of fast udp); then goal "$name.of_udp" "$(calculate "$3 / $other")" least 0.8; fi
+    [ "$name" != satellite.udp ] || goal "$name.mbit" "$3" least 150
     [ "$name" != 600ms-1%.bulk ] || goal "$name.of_link" "$(calculate "$3 / $MBIT")" least 0.7
     [[ $2 == udp && $1 == *ms* ]] || return 0
     goal "$name.of_link" "$(calculate "$3 / $MBIT")" least "$(calculate "$LOSS <= 1 ? 0.7 : 0.5")"

@@ -13,10 +13,10 @@ source "$HERE/../lib.sh"
 source "$HERE/peers/brokers-lib.sh"
 
 PEERS=nats-2.9,nats-2.15,zenoh,mosquitto,activemq
-ROWS=pair-16,pair-256,pair-1024,request,connect,idle,link,transit,fanout
+ROWS=pair-16,pair-256,pair-1024,request,connect,idle,link,link-1024,link-65536,link-bulk,link-request,transit,fanout
 usage() {
     cat <<END
-usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--defaults] [--write] [--install-only]
+usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--mtu N] [--defaults] [--write] [--install-only]
 
   --rounds N      rounds of each broker in each row, after one that is not counted; figures are medians; 5
   --count N       messages of each round; requests, deliveries and new connections go with it; 400000
@@ -24,7 +24,8 @@ usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW
   --rows ROW,…    what is measured: $ROWS
   --many N        messages of 256 B to N subjects in turn, in a row of its own (many-N); with as many as --count, none repeats.
                   May be repeated. Without --rows, nothing else is measured
-  --defaults      gives each broker all processors and its default settings, and the pair-… rows 100 subjects in turn. No goals
+  --mtu N         measures in a network namespace whose loopback has this MTU, such as Ethernet's 1500; needs root
+  --defaults      gives each broker all processors and its default settings, and the pair and link rows 100 subjects in turn. No goals
   --write         replaces docs/figures/peers.md by the tables of this run, and draws their chart; needs Python 3.11
   --install-only  installs the others below target/peers, and ends
 
@@ -34,6 +35,7 @@ examples:
   run/bench/peers.sh --only nats-2.9,nats-2.15 --rows pair-16,pair-256 --rounds 3
   run/bench/peers.sh --only none --rows pair-256,connect,idle        this broker and the bare relay
   run/bench/peers.sh --only nats-2.15 --defaults                     as users run the two brokers
+  run/bench/peers.sh --only nats-2.15 --defaults --mtu 1500 --rows link-1024,link-request
   run/bench/peers.sh --only nats-2.9 --many 1 --many 100 --many 10000
 
 A peer that cannot be installed is left out, by name and with the reason, and so are the goals that need it. Without
@@ -42,7 +44,7 @@ those that this script builds in target/release. KEEP=1 keeps the logs and every
 END
 }
 
-ROUNDS=5 COUNT=400000 WRITE=false INSTALL_ONLY=false MANY=() ROWS_NAMED=false
+ROUNDS=5 COUNT=400000 WRITE=false INSTALL_ONLY=false MANY=() ROWS_NAMED=false MTU='' ARGUMENTS=("$@")
 while [ $# -gt 0 ]; do
     case $1 in
         --rounds) ROUNDS=${2:?--rounds needs a number} && shift ;;
@@ -50,6 +52,7 @@ while [ $# -gt 0 ]; do
         --only) PEERS=${2:?--only needs names} && shift ;;
         --rows) ROWS=${2:?--rows needs names} && ROWS_NAMED=true && shift ;;
         --many) MANY+=("${2:?--many needs a number}") && shift ;;
+        --mtu) MTU=${2:?--mtu needs a number} && shift ;;
         --defaults) HAS_DEFAULTS=true ;;
         --write) WRITE=true ;;
         --install-only) INSTALL_ONLY=true ;;
@@ -61,7 +64,8 @@ done
 [ ${#MANY[@]} -eq 0 ] || $ROWS_NAMED || ROWS=
 for row in ${ROWS//,/ }; do
     case $row in
-        pair-16 | pair-256 | pair-1024 | request | connect | idle | link | transit | fanout) ;;
+        pair-16 | pair-256 | pair-1024 | request | connect | idle | transit | fanout) ;;
+        link | link-1024 | link-65536 | link-bulk | link-request) ;;
         *) die "there is no row '$row'" "see run/bench/peers.sh --help" ;;
     esac
 done
@@ -83,6 +87,14 @@ RAW_LOAD_BIN=${RAW_LOAD_BIN:-$TARGET_DIR/release/examples/raw-load}
 if $BUILD; then (cd "$REPO" && cargo build --release --quiet --locked --bin glocal --example raw-load); fi
 need_binary
 [ -x "$RAW_LOAD_BIN" ] || die "'$RAW_LOAD_BIN' is not built" "cargo build --release --example raw-load"
+# The namespace has no route to the package registries, so everything is installed and built before.
+if [ -n "$MTU" ]; then
+    if [ -z "${HAS_OWN_NETWORK:-}" ]; then
+        MESH_BIN=$MESH_BIN RAW_LOAD_BIN=$RAW_LOAD_BIN HAS_OWN_NETWORK=1 unshare --net "$BASH" "$0" "${ARGUMENTS[@]}"
+        exit
+    fi
+    ip link set lo mtu "$MTU" up
+fi
 # A thousand subscribers and five thousand idle connections are as many files, at both ends.
 ulimit -n 20000 2>/dev/null || ulimit -n "$(ulimit -Hn)"
 
@@ -110,7 +122,7 @@ load_of() {
     case $1 in
         glocal | glocal-mesh*) LOAD=("$RAW_LOAD_BIN" "$2" --protocol native) ;;
         relay) LOAD=("$RAW_LOAD_BIN" "$2" --protocol bare) ;;
-        glocal-nats | nats-*) LOAD=("$RAW_LOAD_BIN" "$2" --protocol nats) ;;
+        glocal-nats* | nats-*) LOAD=("$RAW_LOAD_BIN" "$2" --protocol nats) ;;
         zenoh*) LOAD=("$TARGET_DIR/peers/zenoh/build/release/zenoh-load" "$2") ;;
         mosquitto* | activemq*) LOAD=("$RAW_LOAD_BIN" "$2" --protocol mqtt) ;;
     esac
@@ -123,7 +135,9 @@ measure() {
     load_of "$name" "$mode"
     [ -z "${FAR_AT[$name]:-}" ] || extra+=(--subscribe-at "${FAR_AT[$name]}" --broker "far=${FAR_PID[$name]}")
     [ -z "${MIDDLE_PID[$name]:-}" ] || extra+=(--broker "middle=${MIDDLE_PID[$name]}")
-    case $name in glocal-mesh*) agents=$MESH_AGENTS ;; esac
+    # The load program for Zenoh has only one subject.
+    if $HAS_DEFAULTS && [[ $mode == pair && $row != many-* && $name != zenoh* ]]; then extra+=(--subjects 100); fi
+    case $name in glocal*-mesh*) agents=$MESH_AGENTS ;; esac
     line=$(on 1 "${LOAD[@]}" --server "${AT[$name]}" --broker "broker=${PID[$name]}" --cert "$agents/alice@region-a.pem" \
         --key "$agents/alice@region-a.key" "${extra[@]}" "$@" 2>"$WORK/load.err") || {
         say "warning: $row, $name: $(cat "$WORK/load.err")" >&2
@@ -153,10 +167,10 @@ say "$("$MESH_BIN" --version), ${ROUNDS} rounds, a load of $BUSY" >&2
 if [ ${#MANY[@]} -gt 0 ] || wanted pair- || wanted request || wanted connect || wanted fanout; then
     start_glocal glocal glocal-nats
     for name in relay "${PRESENT[@]}"; do start "$name"; done
-    PAIRS="$BROKERS relay" SUBJECTS=()
-    if $HAS_DEFAULTS; then PAIRS=$BROKERS SUBJECTS=(--subjects 100); fi
+    PAIRS="$BROKERS relay"
+    if $HAS_DEFAULTS; then PAIRS=$BROKERS; fi
     for size in 16 256 1024; do
-        if wanted "pair-$size,"; then turns "pair-$size" "$PAIRS" pair --size "$size" --count "$COUNT" "${SUBJECTS[@]}"; fi
+        if wanted "pair-$size,"; then turns "pair-$size" "$PAIRS" pair --size "$size" --count "$COUNT"; fi
     done
     for many in "${MANY[@]}"; do
         turns "many-$many" "$BROKERS" pair --size 256 --count "$COUNT" --subjects "$many"
@@ -182,8 +196,8 @@ if wanted idle; then
 fi
 
 if wanted link || wanted transit; then
-    start_glocal_mesh glocal-mesh glocal-mesh-transit
-    LINKS=glocal-mesh
+    start_glocal_mesh glocal-mesh glocal-mesh-transit glocal-nats-mesh
+    LINKS='glocal-mesh glocal-nats-mesh'
     for name in "${PRESENT[@]}"; do
         case $name in
             nats-*) for kind in leaf route; do start_nats_link "$name-$kind" "$name" "$kind" && LINKS+=" $name-$kind"; done ;;
@@ -191,7 +205,13 @@ if wanted link || wanted transit; then
             mosquitto) start_mosquitto_link mosquitto-bridge && LINKS+=" mosquitto-bridge" ;;
         esac
     done
-    if wanted link; then turns link "$LINKS" pair --count "$COUNT"; fi
+    # Only the NATS protocol can name a class to any broker, and Mosquitto's bridge carries no responses.
+    NATS_LINKS=$(grep -o '[^ ]*nats[^ ]*' <<<"$LINKS")
+    if wanted link,; then turns link "$LINKS" pair --count "$COUNT"; fi
+    if wanted link-1024; then turns link-1024 "$LINKS" pair --size 1024 --count "$COUNT"; fi
+    if wanted link-65536; then turns link-65536 "$LINKS" pair --size 65536 --count "$((COUNT / 50))"; fi
+    if wanted link-bulk; then turns link-bulk "$NATS_LINKS" pair --size 1024 --bulk --count "$COUNT"; fi
+    if wanted link-request; then turns link-request "${LINKS/ mosquitto-bridge/}" request --count "$((COUNT / 80))"; fi
     if wanted transit; then turns transit glocal-mesh-transit pair --count "$COUNT"; fi
 fi
 
@@ -211,7 +231,7 @@ cat "$WORK/tables"
 if $WRITE; then
     if $HAS_DEFAULTS; then SETTINGS='default settings'; else SETTINGS='one core each'; fi
     write_figures peers 'Glocal beside other brokers' \
-        "Medians of $ROUNDS rounds (least–greatest), $COUNT messages in each, brokers in turns, $SETTINGS." "$WORK/tables"
+        "Medians of $ROUNDS rounds (least–greatest), $COUNT messages in each, brokers in turns, $SETTINGS${MTU:+, MTU $MTU}." "$WORK/tables"
 fi
 # The goals are about the cost on one core.
 ! $HAS_DEFAULTS || exit 0

@@ -48,6 +48,33 @@ def bad_links(output: str) -> list[Row]:
     return [[loss, name, *figures(output, f"{link} {broker}", 5)] for link, loss in losses.items() for broker, name in brokers.items()]
 
 
+def bridge(output: str) -> list[Row]:
+    """Takes one column from each of the script's tables."""
+    columns = {
+        "256 B, thousand messages/s": ("across one link, 256 B", 1),
+        "1 KiB, thousand messages/s": ("across one link, 1 KiB", 1),
+        "64 KiB, thousand messages/s": ("across one link, 64 KiB", 1),
+        "1 KiB in `bulk`, thousand messages/s": ("across one link, 1 KiB in bulk", 1),
+        "median round trip of a request, µs": ("request/reply across one link", 3),
+        "CPU time of both brokers for a request, µs": ("request/reply across one link", 2),
+    }
+
+    def cell(title: str, column: int, broker: str) -> str:
+        row = re.search(rf"(?m)^\| {title} \|.*\n(?:\|.*\n)*?\| ([^|]*{broker} \|.*)", output)
+        if not row:
+            raise BrokenRun(f"the table '{title}' has no row for '{broker}'")
+        return row[1].split(" | ")[column]
+
+    if failed := re.search(r"(?m)^warning: .*", output):
+        raise BrokenRun(failed[0])
+    return [[name, *(cell(*place, broker) for broker in ("NATS edge", "route", "leaf"))] for name, place in columns.items()]
+
+
+def satellite(output: str) -> list[Row]:
+    brokers = {"udp": "Glocal", "bulk": "Glocal, `bulk`", "nats-bbr": "leaf, BBR"}
+    return [[name, *figures(output, f"satellite {broker}", 5)] for broker, name in brokers.items()]
+
+
 def tiers(output: str) -> list[Row]:
     """The script prints the table itself."""
     rows = [line.strip("| ").split(" | ") for line in output.splitlines() if line.startswith("| ")]
@@ -190,7 +217,7 @@ def mqtt_sessions(output: str) -> list[Row]:
 TABLES: dict[str, Callable[[str], list[Row]]] = {
     table.__name__: table
     for table in (
-        *(chart, bad_links, tiers, link_bytes, failover, attacks),
+        *(chart, bridge, bad_links, satellite, tiers, link_bytes, failover, attacks),
         *(rates, limits, speed, flood, large_flood),
         *(ladder, takeover, hour, site_writes),
         *(mqtt_bursts, mqtt_devices, mqtt_singles, mqtt_sessions),

@@ -26,4 +26,5 @@ check 'a missed goal is no fault' figures --only goal
 check 'a failed check is one' is_refused --only FAIL
 check 'so is an output without figures' is_refused --only nothing
 check 'only the first block has new figures' diff "$WORK/page.md" "$WORK/wanted.md"
+check "the README has the manual's figures" "$REPO/run/bench/headline.py" --check
 summary

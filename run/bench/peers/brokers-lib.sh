@@ -101,6 +101,9 @@ await_port() { wait_for 30 listens "$2" || did_not_start "$1" "$3"; }
 
 # ── This broker ───────────────────────────────────────────────────────────────
 
+# nats_address READY_FILE
+nats_address() { sed -n 's/.*"nats": "\([^"]*\)".*/\1/p' "$1"; }
+
 # start_glocal native nats: one broker under two names, or under one of them. It polls if it has a core of its own.
 start_glocal() {
     local name ready=$WORK/glocal.ready.json tuning=()
@@ -112,13 +115,14 @@ start_glocal() {
     for name in "$@"; do
         PID[$name]=$BROKER_PID
         case $name in
-            glocal-nats) AT[$name]=$(sed -n 's/.*"nats": "\([^"]*\)".*/\1/p' "$ready") ;;
+            glocal-nats) AT[$name]=$(nats_address "$ready") ;;
             *) AT[$name]=$(sed -n 's/.*"native_tcp": "\([^"]*\)".*/\1/p' "$ready") ;;
         esac
     done
 }
 
-# start_glocal_mesh LINK TRANSIT: three brokers in a row; one link of it under the first name, both under the second.
+# start_glocal_mesh LINK TRANSIT NATS_LINK: three brokers in a row; one link of it under the first name, both under the second.
+# The third name is the first link, at the NATS ports.
 start_glocal_mesh() {
     local node directory=$WORK/mesh tuning=()
     $HAS_DEFAULTS || tuning=(-D runtime_threads=1)
@@ -129,7 +133,7 @@ start_glocal_mesh() {
     declare -A at=() pid=()
     for node in global-broker-g region-a-broker-a region-b-broker-b; do
         broker "$directory/$node.log" "$MESH_BIN" run -c "$directory/nodes/$node/node.toml" "${tuning[@]}" \
-            -D ready_file="$directory/$node.ready.json"
+            -D nats_port=0 -D ready_file="$directory/$node.ready.json"
         pid[$node]=$BROKER_PID
         wait_for 20 test -s "$directory/$node.ready.json" || did_not_start "$node" "$directory/$node.log"
         at[$node]=127.0.0.1:$(node_key "$node" broker_port)
@@ -139,6 +143,8 @@ start_glocal_mesh() {
     FAR_AT[$1]=${at[global-broker-g]} FAR_PID[$1]=${pid[global-broker-g]}
     AT[$2]=${at[region-a-broker-a]} PID[$2]=${pid[region-a-broker-a]} MIDDLE_PID[$2]=${pid[global-broker-g]}
     FAR_AT[$2]=${at[region-b-broker-b]} FAR_PID[$2]=${pid[region-b-broker-b]}
+    AT[$3]=$(nats_address "$directory/region-a-broker-a.ready.json") PID[$3]=${PID[$1]}
+    FAR_AT[$3]=$(nats_address "$directory/global-broker-g.ready.json") FAR_PID[$3]=${FAR_PID[$1]}
     MESH_AGENTS=$directory/agents/tenantA
 }
 

@@ -8,6 +8,7 @@ BEGIN {
 }
 
 { key = $1 SUBSEP $2 SUBSEP $3; value[key, ++n[key]] = $4 + 0 }
+$3 ~ /^(broker|far)_cpu_s_per_million$/ { both = $1 SUBSEP $2 SUBSEP "both_cpu"; n[both] = n[key]; value[both, n[key]] += $4 }
 $1 ~ /^many-/ && !($1 in seen) { seen[$1] = 1; many[++manies] = $1 }
 
 function sorted(key,    i, j, held) {
@@ -92,7 +93,12 @@ END {
     table("connect", "new mTLS connections", "each second=per_s/1:%.0f;load busy=load_busy/1:%.2f;broker CPU ms each=" cpu "/1000:%.3f")
     table("idle", "idle mTLS connections", "KiB each=kib_per_connection/1:%.1f")
     table("fanout", "1→1000, 256 B", "thousand deliveries/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;broker CPU s per million deliveries=" cpu "/1:%.3f")
-    table("link", "across one link, 256 B", "thousand messages/s=per_s/1000:%.0f;load busy=load_busy/1:%.2f;CPU s per million, subscriber's broker=far_cpu_s_per_million/1:%.3f;CPU s per million, publisher's broker=" cpu "/1:%.3f")
+    link = "thousand messages/s=per_s/1000:%.1f;load busy=load_busy/1:%.2f;CPU s per million, both brokers=both_cpu/1:%.2f"
+    table("link", "across one link, 256 B", link)
+    table("link-1024", "across one link, 1 KiB", link)
+    table("link-65536", "across one link, 64 KiB", link)
+    table("link-bulk", "across one link, 1 KiB in bulk", link)
+    table("link-request", "request/reply across one link", "p99 µs=p99_us/1:%.0f;CPU µs each, both brokers=both_cpu/1:%.0f;p50 µs=p50_us/1:%.0f")
     table("transit", "across two links, 256 B", "thousand messages/s=per_s/1000:%.0f;CPU s per million, publisher's broker=" cpu "/1:%.3f;subscriber's=far_cpu_s_per_million/1:%.3f;between=middle_cpu_s_per_million/1:%.3f")
 
     ratio("nats.cpu_16B_vs_2.15", "pair-16", "glocal-nats", "nats-2.15", cpu, 0.5, -1)
