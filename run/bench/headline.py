@@ -25,7 +25,7 @@ class Column:
         manual = "\n".join((REPO / page).read_text(encoding="utf-8") for page in PAGES)
         for table in re.findall(r"(?m)(?:^\|.*\n)+", manual):
             head, _, *body = ([cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines())
-            found = [cells for cells in body if re.match(row, ";".join(cells))]
+            found: list[list[str]] = [cells for cells in body if re.match(row, ";".join(cells))]
             if head[0] == self.table and self.heading in head and found:
                 return found[0][head.index(self.heading)].partition(" (")[0]
         sys.exit(f"error: the manual has no row '{row}' in {self}")

@@ -38,18 +38,18 @@ pub(super) async fn run(
     let mut accepted = 0;
     loop {
         tokio::select! {
-                   stream = connection.accept_uni(), if accepted < BRIDGE_STREAMS => match stream {
-                       Ok(stream) => {
-                           accepted += 1;
-                           let reader = read(context.clone(), stream, Arc::clone(incoming), Arc::clone(path));
-        streams.spawn(Handoff::new(reader));
-                       }
-                       Err(error) => return closed(&error),
-                   },
-                   Some(ended) = streams.join_next() => {
-                       return ended.unwrap_or_else(|error| Ended::new(Failure::Fault, error));
-                   }
-               }
+            stream = connection.accept_uni(), if accepted < BRIDGE_STREAMS => match stream {
+                Ok(stream) => {
+                    accepted += 1;
+                    let reader = read(context.clone(), stream, Arc::clone(incoming), Arc::clone(path));
+                    streams.spawn(Handoff::new(reader));
+                }
+                Err(error) => return closed(&error),
+            },
+            Some(ended) = streams.join_next() => {
+                return ended.unwrap_or_else(|error| Ended::new(Failure::Fault, error));
+            }
+        }
     }
 }
 
