@@ -99,6 +99,8 @@ has_edges_up() { same "$(on "$1" edges --json | jq '[.edges[] | select(.state ==
 
 is_settled() { has_edges_up hq "$SITES" && [[ $(on hq status | sed -n 1p) == *": $((SITES + 1)) ok" ]]; }
 
+hub_memory_kib() { awk '/^RssAnon/ { print $2 }' "/proc/$(<"$(broker_file hq)")/status"; }
+
 hub_ticks() { awk '{ print $14 + $15 }' "/proc/$(<"$(broker_file hq)")/stat"; }
 
 # cost SITE COMMAND…: sets COST to the bytes of the command and of the quiet time after it.
@@ -160,6 +162,7 @@ measure() {
     # A broker follows a new list for a minute, and brings the keys of others after one.
     sleep $((5 * QUIET_S))
     measure_idle
+    say "The hub holds $(hub_memory_kib) KiB of memory for $SITES idle sites."
     printf '\n| one site among %d, %s | bytes |\n| --- | --- |\n' "$SITES" "$MODE"
     row 'metered: an idle day' "${IDLE_DAY[ship]}"
     row 'usual: an idle day' "${IDLE_DAY[shop]}"

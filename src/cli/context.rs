@@ -66,7 +66,7 @@ enum Verb {
         #[arg(value_parser = name)]
         name: String,
     },
-    /// Checks that a context's files exist and match.
+    /// Checks that a context's files can be read, and that its private key belongs to its certificate.
     Validate {
         /// Name of the context; the current one by default.
         #[arg(value_parser = name)]
