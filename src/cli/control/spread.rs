@@ -125,6 +125,16 @@ impl Spread {
         self.wait.require(self.version, &names(&self.lacking), &hint)
     }
 
+    /// Returns the version of the bundle with the change.
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns true if a broker has reported that it has the change.
+    pub(crate) fn is_confirmed_by(&self, broker: &NodeId) -> bool {
+        self.confirmed.contains(broker)
+    }
+
     /// Returns true if a broker may run with an older bundle. One that should join, but has not or is revoked, does not count.
     pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
         self.lacking.contains(&node.id) || (!node.join && self.absent.contains(&node.id))

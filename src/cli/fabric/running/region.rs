@@ -43,8 +43,9 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     let turn = control.turn()?;
     let changed = turn.revoke(revocations(control, old, region)?, control.change()).map_err(advised)?;
     drop(turn);
-    let last_usage = LastUsage::of(control, old, region, changed.applied.bundle_version);
-    let mut silent = control.spread(&changed)?.lacking(old, None);
+    let spread = control.spread(&changed)?;
+    let last_usage = LastUsage::of(control, old, region, &spread);
+    let mut silent = spread.lacking(old, None);
     silent.retain(|broker| broker.split('/').next() == Some(region.as_str()));
     let left: Vec<_> = silent.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
     let state = "the clients are revoked, and the brokers stay";
