@@ -289,6 +289,9 @@ pid_file() { printf '%s/run/%s.pid' "$MESH_DIR" "$1"; }
 log_file() { printf '%s/run/%s.log' "$MESH_DIR" "$1"; }
 ready_file() { printf '%s/run/%s.ready.json' "$MESH_DIR" "$1"; }
 
+# process_kib PID FIELD: prints a figure of memory from /proc/PID/status, such as RssAnon or VmHWM.
+process_kib() { awk -v field="$2:" '$1 == field { print $2 }' "/proc/$1/status"; }
+
 # start_node NODE [VARIABLE=VALUE…]: starts it in a session of its own, so that it outlives the script; its log is appended.
 start_node() {
     local node=$1 binary=${NODE_BIN:-$MESH_BIN}

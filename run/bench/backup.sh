@@ -61,7 +61,7 @@ timed() {
 
 copy() { mkdir "$COPY" && cp -r --reflink=never "$STATE"/streams.{redb,log,values} "$COPY" && sync -f "$COPY"; }
 
-anonymous_kib() { awk '/^RssAnon/ { print $2 }' "/proc/$1/status" 2>/dev/null || true; }
+anonymous_kib() { process_kib "$1" RssAnon 2>/dev/null || true; }
 
 # Notes the memory of the command and the broker together in the file 'memory', five times a second.
 back_up() {

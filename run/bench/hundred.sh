@@ -99,7 +99,7 @@ has_edges_up() { same "$(on "$1" edges --json | jq '[.edges[] | select(.state ==
 
 is_settled() { has_edges_up hq "$SITES" && [[ $(on hq status | sed -n 1p) == *": $((SITES + 1)) ok" ]]; }
 
-hub_memory_kib() { awk '/^RssAnon/ { print $2 }' "/proc/$(<"$(broker_file hq)")/status"; }
+hub_memory_kib() { process_kib "$(<"$(broker_file hq)")" RssAnon; }
 
 hub_ticks() { awk '{ print $14 + $15 }' "/proc/$(<"$(broker_file hq)")/stat"; }
 

@@ -58,7 +58,7 @@ move() {
     result=$(measured hq migrate "$URL" --stream "$1" 2>"$MESH_DIR/run/move.err") || die "$(<"$MESH_DIR/run/move.err")"
     RATE[$1]=$(($2 * 1000 / ${result% *}))
     COMMAND_KIB[$1]=${result#* }
-    BROKER_KIB[$1]=$(awk '$1 == "VmHWM:" { print $2 }' "/proc/$(<"$(broker_file hq)")/status")
+    BROKER_KIB[$1]=$(process_kib "$(<"$(broker_file hq)")" VmHWM)
     must 'the tenant has all messages' same "$(used hq messages)" "$2"
     printf '%10d %10d %12d %12d %12d\n' "$2" "${result% *}" "${RATE[$1]}" "$((COMMAND_KIB[$1] / 1024))" "$((BROKER_KIB[$1] / 1024))"
     stop_broker hq

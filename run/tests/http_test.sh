@@ -113,7 +113,7 @@ check 'without a certificate there is no answer' no_certificate
 # ── A large object ────────────────────────────────────────────────────────────
 
 # memory_kib NODE FIELD
-memory_kib() { awk -v field="$2:" '$1 == field { print $2 }' "/proc/$(cat "$(pid_file "$1")")/status"; }
+memory_kib() { process_kib "$(<"$(pid_file "$1")")" "$2"; }
 
 contents() { head -c "${OBJECT_MIB}M" < <(yes "$(seq -s ' ' 1000)"); }
 put_object() { contents | alice objects/files/large -T -; }

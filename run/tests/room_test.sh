@@ -55,7 +55,7 @@ note_peaks() {
     local -A now
     for host in hq b1; do
         pid=$(<"$(broker_file "$host")")
-        now[memory]=$(awk '/^RssAnon/ { print $2 }' "/proc/$pid/status")
+        now[memory]=$(process_kib "$pid" RssAnon)
         now[files]=$(find "/proc/$pid/fd" -mindepth 1 | wc -l)
         now[disk]=$(du -sk "$(state_of "$host")" 2>/dev/null | cut -f 1) || true
         for kind in "${!now[@]}"; do
