@@ -35,16 +35,17 @@ temporary_hosts() {
 
 # Ends all processes of the hosts, and then works as end_test.
 end_hosts() {
-    local file
+    local file pid stopping=()
     [ -d "$MESH_DIR" ] || return 0
     stop_writer
     stop_subscribers
+    # Each broker gets one signal. By the time of a second one, another process could have its number.
     for file in "$MESH_DIR"/run/*.broker; do
-        if [ -e "$file" ]; then kill -TERM "$(<"$file")" 2>/dev/null || true; fi
+        [ -e "$file" ] || continue
+        stop_broker "$(basename "$file" .broker)" &
+        stopping+=("$!")
     done
-    for file in "$MESH_DIR"/run/*.broker; do
-        if [ -e "$file" ]; then stop_broker "$(basename "$file" .broker)"; fi
-    done
+    for pid in "${stopping[@]}"; do wait "$pid" || true; done
     if $HOSTS_HAVE_NAMESPACES; then end_test netns_clean; else end_test; fi
 }
 
