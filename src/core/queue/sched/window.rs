@@ -230,8 +230,7 @@ impl SendWindow {
             self.slow_down(rate, now);
             return self.judge_backoff(round, now);
         }
-        if !round.is_limited && (self.is_starved_by_jitter(round) || self.is_worn_down(round) || self.is_pinned(round))
-        {
+        if !round.is_limited && (self.is_starved_by_jitter(round) || self.is_worn_down(round)) {
             self.judge_backoff(round, now);
         } else {
             self.backoff = None;
@@ -365,12 +364,6 @@ impl SendWindow {
     /// delay lowers the rate of each round, which lowers the window, without an end.
     fn is_worn_down(&self, round: &Round) -> bool {
         self.rate.value() < self.unqueued_rate / 5 * 4 && self.headroom.finds_queue(round, self.path_micros())
-    }
-
-    /// Returns true if the window cannot shrink any further, and a short queue keeps it from growing. If that delay is not the
-    /// sender's own, as on a busy host, the window would stay at its least size for ever.
-    fn is_pinned(&self, round: &Round) -> bool {
-        self.target() < self.least_bytes() && self.headroom.finds_queue(round, self.path_micros())
     }
 
     fn is_long_queue(&self, rtt_micros: u64) -> bool {

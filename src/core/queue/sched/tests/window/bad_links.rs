@@ -1,6 +1,5 @@
 //! Tests of the send window on links that lose packets, stall, change their rate, or carry other flows.
 
-use super::super::Random;
 use super::link::{Link, Sender};
 
 /// Returns a link whose bridge has left its start behind.
@@ -46,22 +45,6 @@ fn a_delay_that_is_too_short_for_congestion_does_not_wear_the_window_down() {
         link.rtt_micros += more_ms * 1_000;
         let percents: Vec<u64> = (0..10).map(|_| link.run(2).percents[0]).collect();
         assert!(percents.iter().all(|percent| *percent >= 70), "{rtt_ms} ms and {more_ms} more: {percents:?}");
-    }
-}
-
-#[test]
-fn a_delay_that_changes_between_rounds_does_not_pin_the_window_at_its_least_size() {
-    for seed in 0..40 {
-        let mut random = Random(seed);
-        let mut link = Link::new(40);
-        link.send_small_packet();
-        let mut run_one_round = || {
-            link.rtt_micros = 45_000 + random.next() % 10_001;
-            link.run_millis(50).percents[0]
-        };
-        let mean_percent = (0..400).map(|_| run_one_round()).sum::<u64>() / 400;
-        // The least window gives 19 %.
-        assert!(mean_percent > 20, "seed {seed}: {mean_percent} %");
     }
 }
 

@@ -148,13 +148,9 @@ impl Link {
     }
 
     pub(super) fn run(&mut self, seconds: u64) -> Seen {
-        self.run_millis(seconds * 1_000)
-    }
-
-    pub(super) fn run_millis(&mut self, millis: u64) -> Seen {
         let mut delivered = vec![0; self.flows.len()];
         let mut waits = Vec::new();
-        let end = self.now + millis * 1_000;
+        let end = self.now + seconds * 1_000_000;
         while self.now < end {
             self.now += STEP_MICROS;
             for (place, bytes) in delivered.iter_mut().enumerate() {
@@ -166,7 +162,7 @@ impl Link {
         let mut waits: Vec<u64> = waits.into_iter().flatten().collect();
         waits.sort_unstable();
         Seen {
-            percents: delivered.iter().map(|bytes| bytes * 100_000 / millis / self.rate).collect(),
+            percents: delivered.iter().map(|bytes| bytes * 100 / seconds / self.rate).collect(),
             wait_micros: waits.get(waits.len() * 99 / 100).copied().unwrap_or(0),
             dropped_percent: ((sent - waits.len()) * 100 / sent.max(1)) as u64,
         }
