@@ -43,6 +43,7 @@ async def connect_to_store(chain: Chain, name: str, domain: str) -> Client:
 
 
 async def fill_stream(connection: Client, domain: str, count: int) -> None:
+    """Call this once the far broker reaches the store. Until its interest is known, it also gets these publishes."""
     await api(connection, domain, "STREAM.CREATE.data", {"name": "data", "subjects": ["data"]})
     for first in range(0, count, IN_FLIGHT):
         numbers = range(first, min(count, first + IN_FLIGHT))
@@ -174,8 +175,8 @@ class Replication(Load):
     frame_bytes, setup_bytes = 24, 2200
 
     async def prepare(self) -> None:
-        await fill_stream(await connect_to_store(self.chain, "a", "a"), "a", self.count)
         self.at_home = await connect_to_store(self.chain, "b", "a")
+        await fill_stream(await connect_to_store(self.chain, "a", "a"), "a", self.count)
 
     async def transfer(self) -> None:
         source = {"name": "data", "external": {"api": "$JS.a.API"}}
@@ -200,11 +201,11 @@ class Pull(Load):
     frame_bytes, setup_bytes = 334, 1400
 
     async def prepare(self) -> None:
+        self.remote = await connect_to_store(self.chain, "b", "home")
         at_home = await connect_to_store(self.chain, "a", "home")
         await fill_stream(at_home, "home", self.count)
         consumer = {"stream_name": "data", "config": {"durable_name": "worker", "ack_policy": "explicit"}}
         await api(at_home, "home", "CONSUMER.CREATE.data.worker", consumer)
-        self.remote = await connect_to_store(self.chain, "b", "home")
 
     async def transfer(self) -> None:
         worker = await self.chain.command("b", "stream", "pull", "data", "--ack", "--raw", "--count", self.count)
