@@ -43,7 +43,11 @@ async def connect_to_store(chain: Chain, name: str, domain: str) -> Client:
 
 
 async def fill_stream(connection: Client, domain: str, count: int) -> None:
-    """Call this once the far broker reaches the store. Until its interest is known, it also gets these publishes."""
+    """Creates the stream `data`, and stores `count` messages in it.
+
+    First call `connect_to_store` for the broker at the other end of the chain. A broker whose subscriptions are still
+    unknown gets every publish, and the benchmark would count those bytes as repeated.
+    """
     await api(connection, domain, "STREAM.CREATE.data", {"name": "data", "subjects": ["data"]})
     for first in range(0, count, IN_FLIGHT):
         numbers = range(first, min(count, first + IN_FLIGHT))
