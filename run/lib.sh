@@ -23,6 +23,13 @@ export PYTHONPATH=$REPO/tests PYTHONDONTWRITEBYTECODE=1
 PASSED=0
 FAILED=0
 
+# shellcheck source=run/lib/netns.sh
+source "$REPO/run/lib/netns.sh"
+# shellcheck source=run/lib/line.sh
+source "$REPO/run/lib/line.sh"
+# shellcheck source=run/lib/flows.sh
+source "$REPO/run/lib/flows.sh"
+
 say() { printf '%s\n' "$*"; }
 
 die() {
@@ -168,7 +175,7 @@ not_alive() { ! alive "$1"; }
 is_node() {
     local pid
     pid=$(cat "$1" 2>/dev/null) || return 1
-    tr '\0' '\n' <"/proc/$pid/cmdline" 2>/dev/null | grep -qxF -- "ready_file=${1%.pid}.ready.json"
+    tr '\0' '\n' 2>/dev/null <"/proc/$pid/cmdline" | grep -qxF -- "ready_file=${1%.pid}.ready.json"
 }
 
 # ── A mesh ────────────────────────────────────────────────────────────────────
@@ -294,13 +301,18 @@ process_kib() { awk -v field="$2:" '$1 == field { print $2 }' "/proc/$1/status";
 
 # start_node NODE [VARIABLE=VALUE…]: starts it in a session of its own, so that it outlives the script; its log is appended.
 start_node() {
-    local node=$1 binary=${NODE_BIN:-$MESH_BIN}
+    local node=$1 binary=${NODE_BIN:-$MESH_BIN} via
     shift
     mkdir -p "$MESH_DIR/run"
     rm -f "$(ready_file "$node")"
     point_to_tunnels
     if uses_tunnels; then set -- "GLOCAL_SINGLE_PORT=$(tunnel_port "$(node_key "$node" bridge_port)")" "$@"; fi
-    env -u GLOCAL_SERVER -u GLOCAL_ROOT -u GLOCAL_CERT -u GLOCAL_KEY -u GLOCAL_CONTEXT "$@" \
+    if has_line; then
+        point_over_line "$node"
+        set -- GLOCAL_LISTEN_ADDRESS=0.0.0.0 "$@"
+    fi
+    set_via "$node"
+    "${via[@]}" env -u GLOCAL_SERVER -u GLOCAL_ROOT -u GLOCAL_CERT -u GLOCAL_KEY -u GLOCAL_CONTEXT "$@" \
         setsid "$binary" run -c "$MESH_DIR/nodes/$node/node.toml" -D "ready_file=$(ready_file "$node")" \
         >>"$(log_file "$node")" 2>&1 </dev/null &
     echo "$!" >"$(pid_file "$node")"
@@ -343,6 +355,18 @@ stop_mesh() {
     return 0
 }
 
+# Kills all nodes at once. Unlike stop_mesh, it does not wait while they send their backlogs.
+kill_mesh() {
+    local file pid
+    for file in "$MESH_DIR"/run/*.pid; do
+        is_node "$file" || continue
+        pid=$(cat "$file")
+        { kill -KILL "$pid" && wait "$pid"; } 2>/dev/null || true
+        wait_for 5 not_alive "$file" || true
+        rm -f "$file" "${file%.pid}.ready.json"
+    done
+}
+
 # ── The mesh of a test ────────────────────────────────────────────────────────
 
 # temporary_mesh NAME: makes a new MESH_DIR. end_test removes it when the script exits.
@@ -351,10 +375,12 @@ temporary_mesh() {
     trap end_test EXIT
 }
 
-# end_test [COMMAND…]: ends subscribers and nodes, runs the command, and removes MESH_DIR. A failure or KEEP=1 keeps MESH_DIR.
+# end_test [COMMAND…]: ends subscribers, nodes and the line, runs the command, and removes MESH_DIR. A failure or KEEP=1 keeps
+# MESH_DIR.
 end_test() {
     stop_subscribers
     stop_mesh >/dev/null
+    close_line
     "$@"
     if [ "$FAILED" -gt 0 ] || [ -n "${KEEP:-}" ]; then say "logs and certificates are kept in $MESH_DIR"; else rm -rf "$MESH_DIR"; fi
 }
@@ -385,7 +411,9 @@ http_get() {
 
 # metrics_page NODE: prints its metrics. Fails unless the broker sends the whole page.
 metrics_page() {
-    local address page
+    local address page via
+    set_via "$1"
+    local HTTP_VIA=("${HTTP_VIA[@]}" "${via[@]}")
     address=$(node_key "$1" ops_listen) || return 1
     if ! page=$(http_get "$address" /metrics) || [ "${page: -5}" != '# EOF' ]; then
         say "$1 does not answer at '$address'" >&2
@@ -512,7 +540,7 @@ client() { (client_exec "$@"); }
 
 # The same in place of this shell, so that its process number is the client's.
 client_exec() {
-    local who=$1 node=$2 host port
+    local who=$1 node=$2 host port via
     shift 2
     host=$(node_key "$node" listen_address)
     [ "$host" != 0.0.0.0 ] || host=127.0.0.1
@@ -521,8 +549,9 @@ client_exec() {
     export GLOCAL_ROOT=$MESH_DIR/agents/${who%%/*}/root.pem
     export GLOCAL_CERT=$MESH_DIR/agents/$who.pem GLOCAL_KEY=$MESH_DIR/agents/$who.key
     export GLOCAL_CONFIG_DIR=$MESH_DIR/contexts NO_COLOR=1
+    set_via "$node"
     # 'timeout' passes signals on to what it runs.
-    exec timeout "$CLIENT_SECONDS_MAX" "$MESH_BIN" "$@"
+    exec "${via[@]}" timeout "$CLIENT_SECONDS_MAX" "$MESH_BIN" "$@"
 }
 
 # subscriber NAME WHO NODE FILTER…: prints in the background into MESH_DIR/run/NAME.out; returns when the broker has

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # A tenant's share of a slow edge anywhere in a chain of four brokers, beside leaves of nats-server. Ends with lines
-# "goal <name> <measured> <bound> ok|short"; fails when one is short. tests/slow has the loads.
+# "goal <name> <measured> <bound> ok|short"; fails when one is short. tests/slow has the loads. With 'star', it runs
+# tiers/star.sh instead, in which all edges of a hub share one line.
 set -euo pipefail
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # A binary that is named is taken as it is.
@@ -8,12 +9,11 @@ NEEDS_BUILD=true
 [ -z "${MESH_BIN:-}" ] || NEEDS_BUILD=false
 # shellcheck source=run/lib.sh
 source "$HERE/../lib.sh"
-# shellcheck source=run/lib/netns.sh
-source "$HERE/../lib/netns.sh"
 
 usage() {
     cat <<'END'
 usage: run/bench/tiers.sh [--rate NAME…] [--edge NAME…] [--method NAME…] [--load NAME…] [--seconds N] [--jobs N]
+       run/bench/tiers.sh star [OPTION…]     a hub whose edges share one line; see 'run/bench/tiers.sh star --help'
 
 Brokers form the chain region – global – global – region. One edge is slow, and another tenant of the same weight floods it.
 Each load must get 80 % of its fair share after framing, and at most 2 % of its payload may be sent again. Each case has
@@ -41,7 +41,10 @@ MESH_BIN names another binary than the one that this script builds. KEEP=1 keeps
 END
 }
 
-case ${1:-} in -h | --help) usage && exit 0 ;; esac
+case ${1:-} in
+    -h | --help) usage && exit 0 ;;
+    star) exec "$HERE/tiers/star.sh" "${@:2}" ;;
+esac
 need_netns
 if $NEEDS_BUILD; then (cd "$REPO" && cargo build --release --quiet --locked --bin glocal); fi
 need_binary

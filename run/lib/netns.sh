@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Helpers for meshes in network namespaces of their own: each broker in one, each edge a pair of virtual interfaces, and one
-# namespace for whoever watches, with a link to every broker. Sourced after lib.sh, never run.
+# namespace for whoever watches, with a link to every broker. Sourced by lib.sh, never run.
 
 # Prefix of the namespaces; unique for this process, so that what is removed is our own.
 NETNS_PREFIX=glocal$$
@@ -31,6 +31,33 @@ netns_join() {
     ip -n "$(netns "$2")" addr add "$4.2/30" dev "$3"
     ip -n "$(netns "$1")" link set "$3" up
     ip -n "$(netns "$2")" link set "$3" up
+}
+
+# netns_join_by_tun A B HOST OPTION…: a link with the options of 'support.links tun', such as a delay. A gets the device
+# 'left', and B the device 'right', both without addresses. The link's process runs in HOST, and TUN_PID is its id.
+netns_join_by_tun() {
+    local host input
+    host=$(netns "$3")
+    rm -f "$MESH_DIR"/link.{in,out}
+    mkfifo "$MESH_DIR/link.in"
+    ip netns exec "$host" nice -n -10 python3 -m support.links tun "${@:4}" <"$MESH_DIR/link.in" >"$MESH_DIR/link.out" &
+    # shellcheck disable=SC2034 # the caller ends the process
+    TUN_PID=$!
+    exec {input}>"$MESH_DIR/link.in"
+    wait_for 20 test -s "$MESH_DIR/link.out" || die 'the link does not start' 'it needs /dev/net/tun'
+    ip -n "$host" link set left netns "$(netns "$1")"
+    ip -n "$host" link set right netns "$(netns "$2")"
+    ip -n "$(netns "$1")" link set left txqueuelen 10000 up
+    ip -n "$(netns "$2")" link set right txqueuelen 10000 up
+    echo up >&"$input"
+    exec {input}>&-
+}
+
+# netns_shape NAME INTERFACE BITS_PER_S BURST_BYTES [OPTION…]: limits what the interface sends. The buffer holds a third of a
+# second, as a router's does, and at least a few packets. The options are for 'tc qdisc'.
+netns_shape() {
+    local buffer_bytes=$(($3 / 24 > 8000 ? $3 / 24 : 8000))
+    in_netns "$1" tc qdisc replace dev "$2" root "${@:5}" tbf rate "$3bit" burst "$4" limit "$buffer_bytes"
 }
 
 # in_netns NAME COMMAND…

@@ -58,7 +58,7 @@ exec_in() {
 # in_place PLACE COMMAND…
 in_place() { (exec_in "$@"); }
 
-# shape on|off: the link, in both directions. The buffer holds a third of a second, as a socket's or a router's does.
+# shape on|off: the link, in both directions.
 shape() {
     local side
     SHAPED=false
@@ -66,7 +66,7 @@ shape() {
     [ "$VIA" = netns ] || return 0
     for side in left right; do
         ip netns exec "$(netns "$side")" tc qdisc del dev shared root 2>/dev/null || true
-        ! $SHAPED || ip netns exec "$(netns "$side")" tc qdisc add dev shared root tbf rate "${MBIT}mbit" burst 16kb limit "$((MBIT * 1000000 / 24))"
+        ! $SHAPED || netns_shape "$side" shared "$((MBIT * 1000000))" 16384
     done
 }
 
@@ -75,18 +75,12 @@ spoil_link() {
     local side congestion=$1
     shift
     ip -n "$(netns left)" link del shared
-    mkfifo "$MESH_DIR/link.in"
-    exec_in load nice -n -10 python3 -m support.links tun "$@" <"$MESH_DIR/link.in" >"$MESH_DIR/link.out" &
-    CHILDREN+=("$!")
-    exec 7>"$MESH_DIR/link.in"
-    wait_for 20 test -s "$MESH_DIR/link.out" || die 'the link does not start' 'it needs /dev/net/tun'
+    netns_join_by_tun left right load "$@"
+    CHILDREN+=("$TUN_PID")
     for side in left right; do
-        ip -n "$(netns load)" link set "$side" netns "$(netns "$side")"
         ip -n "$(netns "$side")" addr add "${LINK_HOST[$side]}/32" dev "$side"
-        ip -n "$(netns "$side")" link set "$side" txqueuelen 10000 up
         ip -n "$(netns "$side")" route add 10.76.0.0/30 dev "$side" congctl "$congestion"
     done
-    echo up >&7
 }
 
 # dial SIDE PORT: DIAL_AT is where the other side reaches this port over the link.
