@@ -12,6 +12,7 @@ mod features;
 mod frames;
 mod joined;
 mod rekey;
+mod remote;
 mod running;
 mod sealed;
 mod sessions;
@@ -46,6 +47,8 @@ const V0_7: &str = "c5ed14a7";
 const V0_8: &str = "80bb7c47";
 /// The first release with confined sites, origin headers, rules by purpose and the SQL table.
 const V0_9: &str = "2f4f4789";
+/// The first release with quarantines, edge rates, grace periods and moves of the hub.
+const V0_10: &str = "a70f778f";
 
 /// Fields of answers that depend on the time of the question.
 const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
@@ -67,7 +70,7 @@ impl Sample {
         Self::copied(release, "fabric", "keys.txt")
     }
 
-    /// Returns the sample `cell`, `devices`, `factory`, `joined`, `rekey`, `restored` or `sites`.
+    /// Returns the sample `cell`, `devices`, `factory`, `joined`, `rekey`, `remote`, `restored` or `sites`.
     fn further(release: &str, name: &str) -> Self {
         Self::copied(release, name, &format!("{name}-keys.txt"))
     }

@@ -35,7 +35,7 @@ shift
 [ $# -gt 0 ] || set -- debian systemd containers arm64 documents
 VENV=$TOOLS_DIR/package-tests
 HERE=$REPO/tests/package
-EARLIER_COMMIT=2f4f4789
+EARLIER_COMMIT=a70f778f
 cd "$REPO"
 
 needs() { set_up_machine "$@" && require "$@"; }

@@ -3,7 +3,7 @@
 usage: make_samples.py COMMIT BINARY
 
 Write fabric.toml in its folders fabric, cell, sites and devices first. The program needs `faketime`, `openssl`, `strace`,
-`mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31630.
+`mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31750.
 """
 
 import json
@@ -30,6 +30,7 @@ from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
 from mesh import BROKERS, EAST, HUB, SAMPLES, WEST, Mesh
 from rekeyed import make_rekey_sample
+from remote import make_remote_sample
 from sample_keys import kinds_of_keys, save, write_keys
 from sessions import Sessions, publish_in_cut, subscribe_for_cut
 from support.commands import REPO, shell
@@ -349,6 +350,8 @@ def save_frames(commit, sample):
 def main(commit, binary):
     sample = SAMPLES / commit
     assert not (sample / "clock.txt").exists(), "samples are never made again"
+    with empty_directory():
+        make_remote_sample(binary, DIRECTORY, sample)
     with tempfile.TemporaryDirectory() as scratch:
         readings = Path(scratch) / "readings.streams"
         make_fabric_sample(binary, sample, readings)

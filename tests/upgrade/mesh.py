@@ -187,6 +187,10 @@ class Mesh:
     def has_sites(self, binary):
         return "--site" in self.run(binary, "stream", "list", "--help", check=False).stdout
 
+    def has_quarantines(self, binary):
+        """Returns true from release 0.10.0 on."""
+        return "--quarantine" in self.run(binary, "stream", "create", "--help", check=False).stdout
+
     def jetstream(self, binary, request, body="", agent="alice", site=None):
         """Sends a request of the JetStream API, and returns its answer."""
         prefix = f"$JS.{site}.API" if site else "$JS.API"

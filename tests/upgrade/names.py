@@ -6,6 +6,7 @@ usage: names.py list BINARY SOURCE RELEASE [--all]    prints the names of a bina
 Fields and metrics come from a running fabric with the sample plan of RELEASE. `--all` adds those of `bench` and `demo`.
 """
 
+import json
 import re
 import subprocess
 import sys
@@ -143,6 +144,12 @@ COMMANDS_SINCE_LOGINS = [
     "proxy remove-login press-7 --logins logins",
 ]
 
+COMMANDS_SINCE_QUARANTINES = [
+    f"stream dead tiny --quarantine {ALICE}",
+    f"stream redrive tiny --quarantine {ALICE}",
+    f"stream purge tiny --quarantine --yes {ALICE}",
+]
+
 # Only some runs have these names: they need a drop, a cut, a warning, or time to measure a growth. So no list of a release has them.
 INCIDENTAL = re.compile(
     r"json status .*(\.(drops|cut_off|drained_sites|duplicates|left_streams|problems)\[\]|_lasts_s|growth_bytes_per_hour)"
@@ -244,6 +251,8 @@ def names_of_fabric(mesh, binary):
     if mesh.has_command(binary, "usage"):
         for command in COMMANDS_SINCE_LOGINS:
             yield from fields_of_command(mesh, binary, command)
+    if mesh.has_quarantines(binary):
+        yield from names_of_quarantine(mesh, binary)
     for broker in [HUB, EAST]:
         yield from metrics(mesh.http_get(broker, "/metrics"))
     for route in ["/metrics", "/healthz", "/readyz"]:
@@ -269,6 +278,20 @@ def names_since_backups(mesh, binary):
     Device(mesh, HUB, "sleeper").subscribe("wake").leave()
     Device(mesh, HUB).publish("wake", "up")
     for command in COMMANDS_SINCE_BACKUPS:
+        yield from fields_of_command(mesh, binary, command)
+
+
+def names_of_quarantine(mesh, binary):
+    """Yields the fields of a quarantine, which holds a message that is too large for its stream."""
+    mesh.run(binary, "stream", "put", "meters.large", "x" * 2000, "--site", "plant", "--context", "anna")
+    source = {"name": "meters", "filter_subject": "meters.>", "external": {"api": "$JS.plant.API"}}
+    config = {"name": "tiny", "max_msg_size": 1000, "sources": [source], "metadata": {"glocal.quarantine": "1000000"}}
+    created = mesh.jetstream(binary, "STREAM.CREATE.tiny", json.dumps(config))
+    assert "error" not in created, created
+    listing = COMMANDS_SINCE_QUARANTINES[0].split()
+    wait_for("the message is quarantined", lambda: mesh.run(binary, *listing, "--json").stdout)
+    yield from (name for name in fields_of_command(mesh, binary, f"stream info tiny {ALICE}") if "$.quarantine" in name)
+    for command in COMMANDS_SINCE_QUARANTINES:
         yield from fields_of_command(mesh, binary, command)
 
 

@@ -126,6 +126,8 @@ def routes_of_controller(joined, binary):
                 yield f"route controller {method} /glocal/v1/{path}"
     if has_confined_sites(joined, binary):
         yield from names("GET /glocal/v1/enrolled", boss, "GET", "/glocal/v1/enrolled?region=hq&name=boss")
+    if joined.has_quarantines(binary):
+        yield from names("GET /glocal/v1/confinement", boss, "GET", "/glocal/v1/confinement")
     # Its body must be signed, so the refusal shows that the route exists.
     if ask(boss, "POST", "/glocal/v1/tenant", "unsigned")[0] not in (404, 405):
         yield "route controller POST /glocal/v1/tenant"
@@ -146,6 +148,18 @@ def names_of_files_and_usage(joined, binary):
     yield from fields(joined.json(binary, "usage", "--here", "--dir", B1), "json usage $")
     joined.start(binary, B1)
     joined.await_bridges(binary)
+
+
+def names_of_remote_site(joined, binary):
+    """Yields the fields of a change of an edge's rate, and of a site's log."""
+    edge = ["plant/b1", "hq/broker", "--rate", "100Mbit/s"]
+    yield from fields(joined.json(binary, "fabric", "add", "edge", *edge), "json fabric add edge $")
+    with open(joined.directory / joined.config_file(B1), "a") as configuration:
+        configuration.write("remote_status = true\n")
+    log = joined.succeeds(binary, "status", "--broker", "plant/b1", "--log", 1, "--json")
+    yield from fields_of_output("status --log", log)
+    # The site has posted its log to this route.
+    yield "route controller POST /glocal/v1/node/answer"
 
 
 def names_of_joined(binary):
@@ -185,6 +199,8 @@ def names_of_joined(binary):
         yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
         if joined.has_command(binary, "usage"):
             yield from names_of_files_and_usage(joined, binary)
+        if joined.has_quarantines(binary):
+            yield from names_of_remote_site(joined, binary)
         if joined.has_command(binary, "enrol"):
             (joined.directory / "meters.csv").write_text("meter-1\n")
             yield from shown("enrol", "acme/plant", "meters.csv", "--out", "meters")

@@ -111,6 +111,7 @@ verify 'a home and a site of two releases keep their sessions' python3 -u tests/
 verify "brokers and clients of 0.7.0 accept today's chains" env "MESH_BIN=$TODAY" tests/upgrade/chain.sh "$CACHE/glocal-${RELEASES[4]}"
 verify 'stores of 0.8.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[5]}" "$TODAY"
 verify 'stores of 0.9.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[6]}" "$TODAY"
+verify 'stores of 0.10.0 and of today keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$CACHE/glocal-${RELEASES[7]}" "$TODAY"
 verify 'a relay and a target of 0.9.0 give a slow path its share' env "MESH_BIN=$TODAY" run/tests/slow_paths_test.sh --others "$CACHE/glocal-${RELEASES[6]}" share
 verify 'a broker of 0.9.0 works beside the rates of the plan' env "MESH_BIN=$TODAY" "EARLIER_BIN=$CACHE/glocal-${RELEASES[6]}" run/tests/edge_traffic_test.sh
 verify 'an origin of 0.9.0 delivers over a slow path' env "MESH_BIN=$TODAY" run/tests/slow_paths_test.sh --origin "$CACHE/glocal-${RELEASES[6]}" --short share large

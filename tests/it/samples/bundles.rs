@@ -1,8 +1,8 @@
 //! Bundles of both layouts have the contents of their plans.
 
 use glocal_core::access::bundle::{
-    AgentRule, EdgeEntry, EdgeTerms, Grant, Holding, Home, IssuerEntry, MqttTerms, Revocation, Section, Site,
-    StreamTerms,
+    AgentRule, EdgeEntry, EdgeTerms, EdgeTraffic, GracePeriods, Grant, Holding, Home, IssuerEntry, MqttTerms,
+    Revocation, Section, Site, StreamTerms, TrafficByEnd,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::SiteName;
@@ -12,10 +12,11 @@ use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{Sample, V0_1, V0_1_EARLY, V0_5, V0_6, V0_7, V0_8, V0_9, saved, since};
+use super::{Sample, V0_1, V0_1_EARLY, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, saved, since};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
+const MBIT: u64 = 1_000_000;
 const MAY_2026: UnixTime = UnixTime(1_777_593_600);
 const YEAR_2099: UnixTime = UnixTime(4_070_908_800);
 
@@ -179,8 +180,37 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
     if sample.is_since(V0_7) {
         acme.set_mqtt(Some(MqttTerms::default()));
     }
+    if sample.is_since(V0_10) {
+        acme.set_edge_traffic(&planned_traffic());
+        acme.set_grace_periods(&planned_grace_periods());
+    }
     assert_eq!(sample.section("acme"), acme);
     assert_eq!(sample.section("local").administrators.agents, [node("east/lena")]);
+}
+
+fn planned_traffic() -> TrafficByEnd {
+    let end = |edge: &str, broker: &str, rate_bits_per_s: Option<u64>, tenant_rate_bits_per_s: Option<u64>, metric| {
+        ((label(edge), node(broker)), EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric })
+    };
+    TrafficByEnd::from([
+        end("hub-east", "east/broker", Some(800 * MBIT), Some(700 * MBIT), 0),
+        end("hub-east", "global/hub", Some(900 * MBIT), Some(700 * MBIT), 0),
+        end("hub-west", "global/hub", Some(600 * MBIT), None, 5),
+        end("hub-west", "west/broker", None, None, 5),
+    ])
+}
+
+fn planned_grace_periods() -> GracePeriods {
+    GracePeriods { fabric_s: 60, brokers_s: [("west/broker".to_owned(), 2 * 86_400)].into() }
+}
+
+#[test]
+fn the_extensions_15_and_20_have_the_contents_of_the_plan() {
+    for release in since(V0_10) {
+        let acme = Sample::of(release).section("acme");
+        assert_eq!(acme.edge_traffic(), planned_traffic());
+        assert_eq!(acme.grace_periods(), planned_grace_periods());
+    }
 }
 
 #[test]
