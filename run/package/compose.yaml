@@ -2,7 +2,7 @@
 name: glocal
 
 x-broker: &broker
-  image: localhost/glocal:0.10.0
+  image: localhost/glocal:0.11.0
   pull_policy: never
   restart: unless-stopped
   read_only: true

@@ -51,7 +51,7 @@ trap power_off EXIT
 is_active() { there systemctl is-active "$@" | grep -cx active | grep -qx "$#"; }
 all_run() { is_active glocal glocal-backup.timer glocal-forward@beta; }
 partner() { there env GLOCAL_DIR=/mnt/shared/partner GLOCAL_CONFIG_DIR=/mnt/shared/partner-contexts glocal "$@"; }
-forward_joins() { there setpriv --reuid glocal --regid glocal --clear-groups env GLOCAL_CONFIG_DIR=/var/lib/glocal-forward glocal join "$@"; }
+forward_joins() { there setpriv --reuid glocal-forward --regid glocal-forward --clear-groups env GLOCAL_CONFIG_DIR=/var/lib/glocal-forward glocal join "$@"; }
 partner_has() { same "$(partner stream get orders --raw | paste -s -d ' ')" "$*"; }
 
 # crosses WORD…: the last word is stored, and the partner then has all of them once.
@@ -61,7 +61,7 @@ backs_up() { there systemctl start glocal-backup.service && there glocal restore
 
 set_up_forward() {
     partner init --tenant beta --port 32110 --nats-port 4223 --enroll-port 32120 --detach && partner stream create orders &&
-        there install -d -o glocal -g glocal -m 700 /var/lib/glocal-forward &&
+        there install -d -o glocal-forward -g glocal-forward -m 700 /var/lib/glocal-forward &&
         forward_joins "$(there glocal token create --agent acme/hq/forward --json | jq -r .token)" --name own &&
         forward_joins "$(partner token create --agent beta/hq/acme --json | jq -r .token)" --name partner &&
         install -D -m 644 /dev/stdin "$ROOT/etc/glocal/forward/beta.conf" <<<'OPTIONS=--from own --to partner --stream orders' &&
