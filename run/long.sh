@@ -24,6 +24,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
   tiers      each load gets 80 % of its fair share and under 2 % cross an edge again, whichever edge of four tiers is slow
              (run/bench/tiers.sh; 20 min, needs root and a quiet machine)
+  star       each tenant gets 90 % of its share of a line that all edges of a hub cross, and no bridge ends if the line is not stated
+             (run/bench/tiers.sh star; 12 min, needs root and a quiet machine)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, enrolment_test.sh and enroll_proxy_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
@@ -88,7 +90,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              copies and MQTT sessions keep theirs for 500 seeds; no two brokers of a cell may answer at once, for 5,000 seeds;
              all unit tests with the full number of random cases
   rates      over simulated links of 64 kbit/s to 1 Gbit/s, no message crosses an edge twice, each tenant gets its share, goodput
-             recovers, and local traffic is not delayed, for 2,000 seeds (20 min)
+             recovers, and local traffic is not delayed; and in trees with shared lines, weights of any size and outages, each
+             tenant gets its weighted max-min share; for 2,000 seeds each (50 min)
   http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
              64 MiB of memory, and stalled clients lose their connections (run/tests/http_test.sh --long; needs 3 GiB in TMPDIR)
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
@@ -119,7 +122,7 @@ Each run takes a new seed for its random cases, and prints it. TEST_SEED=N repea
 END
 }
 
-PARTS=(release clients upgrade failover links tiers cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
+PARTS=(release clients upgrade failover links tiers star cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
     migrate timing modes tunnels matrix interference models rates http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
@@ -237,6 +240,12 @@ part_links() { prepare python jq ip namespaces tun && MESH_BIN=$MESH_BIN run/ben
 
 # shellcheck disable=SC2329
 part_tiers() { prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/tiers.sh; }
+
+# shellcheck disable=SC2329
+part_star() {
+    prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/tiers.sh star --method stated &&
+        MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case collapse --method unstated
+}
 
 # shellcheck disable=SC2329
 part_cuts() {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use glocal_core::access::bundle::EdgeTraffic;
 use glocal_core::text::BitRate;
 use glocal_node::ops::protocol::edges::{
-    Bridge, Connection, Disabled, Edge, Edges, Lane, Loss, Share, Unreachable, Window,
+    Bridge, Connection, Disabled, Edge, Edges, Lane, Line, Loss, Share, Unreachable, Window,
 };
 use glocal_node::ops::protocol::remote::Query;
 
@@ -26,6 +26,9 @@ A tenant crosses an edge when this side's configuration, the peer's and the bund
 RATE and MSG/s are what this broker has sent for a tenant in the last seconds, and DELAY is the age
 of the tenant's oldest queued message. The peer shows the other direction.
 
+If the plan states this broker's uplink_rate or downlink_rate, GUARANTEED is a tenant's part of that
+line while all tenants send, and ACHIEVED is its recent rate there.
+
 Exit codes: 0 the broker responded, 1 it did not, 2 wrong usage.";
 
 /// Maximum number of tenants in one cell of the table.
@@ -37,7 +40,7 @@ pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Shows the edges of a broker, and what waits or was lost there.
-fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, .. }: &Edges) -> anyhow::Result<()> {
+fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, lines, .. }: &Edges) -> anyhow::Result<()> {
     let rows: Vec<_> = edges.iter().map(edge_row).collect();
     let header =
         ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED", "TRANSPORT"];
@@ -46,6 +49,9 @@ fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, .. }: &Edg
     print_lines(out, unreachable.iter().map(unreachable_line))?;
     print_lines(out, edges.iter().filter_map(traffic_line))?;
     print_lines(out, disabled.iter().map(disabled_line))?;
+    print_lines(out, lines.iter().map(line_summary))?;
+    let line_shares: Vec<_> = lines.iter().flat_map(line_rows).collect();
+    further_table(out, &["LINE", "TENANT", "WEIGHT", "GUARANTEED", "ACHIEVED"], &line_shares)?;
     let shares = rows_of(edges, |edge| &edge.shares, share_cells);
     further_table(out, &["EDGE", "TENANT", "WEIGHT", "RATE", "MSG/s", "DELAY ms", "RETRANSMITTED B"], &shares)?;
     let connections = rows_of(edges, |edge| &edge.connections, connection_cells);
@@ -94,6 +100,23 @@ fn traffic_line(edge: &Edge) -> Option<String> {
     // A broker of 0.9.0 reports its metric, but not its rates.
     let is_limited = rate_bits_per_s.is_some() || tenant_rate_bits_per_s.is_some();
     is_limited.then(|| format!("{}: {traffic}", edge.bridge.name))
+}
+
+fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignored_by, .. }: &Line) -> String {
+    let mut parts = vec![format!("{direction}: {} for {}", BitRate(*rate_bits_per_s), names(edges, NAMED))];
+    parts.extend(used_bits_per_s.map(|bits| format!("{} used", BitRate::measured(bits / 8))));
+    if !ignored_by.is_empty() {
+        parts.push(format!("ignored by {}", names(ignored_by, NAMED)));
+    }
+    parts.join("; ")
+}
+
+fn line_rows(line: &Line) -> impl Iterator<Item = Vec<String>> {
+    line.shares.iter().map(|share| {
+        let [guaranteed, achieved] = [share.guaranteed_bits_per_s, share.achieved_bits_per_s]
+            .map(|bits| BitRate::measured(bits / 8).to_string());
+        vec![line.direction.clone(), share.tenant.clone(), share.weight.to_string(), guaranteed, achieved]
+    })
 }
 
 fn disabled_line(Disabled { name, peer }: &Disabled) -> String {

@@ -368,6 +368,9 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;
         let tenants = join(sections_of(plan, &node.id).iter());
         out.line(&format!("         serves {}", if tenants.is_empty() { "no tenant" } else { &tenants }))?;
+        if node.line.least_bits_per_s().is_some() {
+            out.line(&format!("         its edges share a line: {}", node.line))?;
+        }
         if let Some(tenants) = splits.get(&node.id) {
             out.line(&format!("         its loss splits {}; an edge around it prevents this", join(tenants.iter())))?;
         }
@@ -377,6 +380,9 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         out.line(&format!("  edge   {}  {} -> {} at {}: {tenants}", edge.name, edge.dial, edge.accept, edge.address))?;
         for (broker, traffic) in edge.traffic_of_ends() {
             out.line(&format!("         {broker} {traffic}"))?;
+        }
+        if edge.has_own_line {
+            out.line("         has its own line")?;
         }
     }
     for tenant in &plan.tenants {

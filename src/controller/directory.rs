@@ -101,6 +101,13 @@ pub enum ChangeError {
         glocal_fabric::words::join(.0.iter())
     )]
     OldEnds(Vec<NodeId>),
+    /// These brokers would ignore the rates of their lines.
+    #[error(
+        "uplink_rate and downlink_rate need release 0.11.0, which these brokers have not reported: {}. Upgrade them; \
+         if they have copied files and are upgraded, pass --upgraded",
+        glocal_fabric::words::join(.0.iter())
+    )]
+    OldLines(Vec<NodeId>),
     /// The new plan has another controller, or none.
     #[error("the controller must stay {0}; give this broker an enroll_port in the plan")]
     OtherController(NodeId),

@@ -11,6 +11,7 @@ mod home;
 mod http;
 mod inquiry;
 mod lanes;
+mod lines;
 mod memory;
 mod metered;
 mod migration;
@@ -36,6 +37,7 @@ pub use home::*;
 pub use http::*;
 pub use inquiry::*;
 pub use lanes::*;
+pub use lines::*;
 pub use memory::*;
 pub use metered::*;
 pub use migration::*;
@@ -95,7 +97,7 @@ pub const TARGETS_MAX: usize = 1024;
 pub const EDGE_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Lowest configurable limit for a lane of an edge, in bytes: a batch of small messages.
 pub const EDGE_LANE_BYTES_MIN: usize = 64 * 1024;
-/// Default limit for all lanes of one edge together, in bytes. It bounds the memory for any number of tenants.
+/// Default size of all lanes together from which an edge is full, in bytes.
 pub const EDGE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 /// Lowest rate an edge may be shaped to, in bits per second: below it one packet outlasts a probe's deadline.
 pub const EDGE_RATE_BITS_MIN: u64 = 64_000;
@@ -306,9 +308,9 @@ pub const AGENT_RULES_MAX: usize = 65_536;
 pub const REVOCATIONS_MAX: usize = 200_000;
 /// Longest serial number of a certificate, in bytes (RFC 5280 section 4.1.2.2).
 pub const SERIAL_BYTES_MAX: usize = 20;
-/// Largest weight of a tenant: weight times packet size stays far from overflow.
+/// Largest weight of a tenant. The schedulers compute its share with an error below 0.001 %.
 pub const TENANT_WEIGHT_MAX: u32 = 1_000_000;
-/// Largest weight of a class within its tenant: the other classes wait for a turn of some hundred kilobytes at most.
+/// Largest weight of a class within its tenant. The other classes keep about a hundredth of its share.
 pub const CLASS_WEIGHT_MAX: u32 = 100;
 /// Lowest cap of a tenant or class on an edge, in bytes per second. With less, its acknowledgements would wait for seconds.
 pub const EDGE_CAP_BYTES_MIN: u64 = 8 * 1024;

@@ -7,4 +7,5 @@ pub mod interest;
 pub(crate) mod metered;
 pub mod reachability;
 pub mod routes;
+pub mod stated_path;
 pub mod topology;

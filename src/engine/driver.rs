@@ -312,6 +312,7 @@ impl Driver {
                 self.pending.retain(|(e, _), _| *e != edge);
                 if let Some(link) = self.shared.link(edge) {
                     link.inbox().with(|lanes| lanes.clear(&self.shared.tenants()));
+                    link.forget_credit(&self.shared);
                 }
             }
             Command::Record { edge, tenant, origin, incarnation, record } => {
@@ -375,6 +376,7 @@ impl Driver {
                     lanes.sample_queue(now);
                 });
             }
+            self.shared.lines.sample(now);
         }
     }
 

@@ -28,9 +28,6 @@ pub const REQUESTS_KEPT_MAX: usize = 4_096;
 pub const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
 /// Time for which such a request is kept, in milliseconds: the way there and back.
 pub const REQUESTS_KEPT_MS: u64 = 2_000;
-/// Overhead of each bridge packet that counts against a shaped rate, in bytes: headers of IP, UDP, QUIC and the link, and QUIC's
-/// tag and frame.
-pub const PACKET_OVERHEAD_BYTES: usize = 76;
 /// Maximum number of unacknowledged allowed sets on one bridge: a peer that never answers costs no memory.
 pub const ALLOWED_UPDATES_MAX: usize = 8;
 /// Maximum number of allowed sets that a peer may send on one bridge in a minute: they rarely change.
@@ -130,6 +127,7 @@ pub const SENDER_HANDLE_BYTES: usize = 512;
 pub const EDGE_HANDLES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Memory per bridge of partial frames and of announced brokers and senders, in bytes. A peer that needs more loses the bridge.
 pub const BRIDGE_HELD_BYTES_MAX: usize = 160 * 1024 * 1024;
+const _: () = assert!(EDGE_HANDLES_BYTES_MAX + glocal_core::limits::EDGE_UNFINISHED_BYTES_MAX < BRIDGE_HELD_BYTES_MAX);
 
 /// Maximum number of allow rules to which one filter is narrowed. Each part is compared with the others, and is a subscription.
 pub const MQTT_NARROWED_MAX: usize = 63;

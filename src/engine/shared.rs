@@ -9,6 +9,7 @@ pub mod far_topics;
 pub mod flows;
 pub mod home_queues;
 pub mod inquiries;
+pub mod lines;
 pub mod link;
 pub mod link_state;
 pub mod numbers;
@@ -39,6 +40,7 @@ use crate::shared::devices::Devices;
 use crate::shared::far_topics::FarTopics;
 use crate::shared::flows::Reliable;
 use crate::shared::inquiries::Inquiries;
+use crate::shared::lines::Lines;
 use crate::shared::link::Link;
 use crate::shared::numbers::Numbers;
 use crate::shared::repeats::Repeats;
@@ -63,6 +65,8 @@ pub struct Shared {
     policy: CurrentPolicy,
     brokers: ArcSwap<Brokers>,
     links: ArcSwap<Vec<Arc<Link>>>,
+    /// Line that the edges share.
+    pub lines: Lines,
     log_allow: AtomicBool,
     /// Delivered sequence numbers of remote senders.
     pub(crate) delivered: DeliveredSenders,
@@ -113,6 +117,7 @@ impl Shared {
             policy: CurrentPolicy { epoch: AtomicU64::new(policy.epoch()), policy: ArcSwap::new(policy) },
             brokers: ArcSwap::new(brokers),
             links: ArcSwap::from_pointee(links),
+            lines: Lines::default(),
             log_allow: AtomicBool::new(log_allow),
             delivered: DeliveredSenders::default(),
             numbers: Numbers::default(),

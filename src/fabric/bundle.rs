@@ -433,6 +433,8 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     let metered = metered.map(|edge| &edge.name).collect();
     section.set_metered_edges(&metered);
     section.set_edge_traffic(&plan.edge_traffic());
+    let lines = plan.lines_of(|edge| section.edges.binary_search(&edge.name).is_ok());
+    section.set_lines(&lines);
     section.grants = of_tenant(id, &plan.grants);
     section.grants.sort_by(|x, y| x.name.cmp(&y.name));
     section.rules = of_tenant(id, &plan.rules);

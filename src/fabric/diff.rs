@@ -241,7 +241,11 @@ fn revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after
 
 fn traffic(section: &Section) -> BTreeMap<String, String> {
     let ends = section.edge_traffic().into_iter();
-    ends.map(|((edge, broker), traffic)| (format!("{broker} on edge {edge}"), traffic.to_string())).collect()
+    let ends = ends.map(|((edge, broker), traffic)| (format!("{broker} on edge {edge}"), traffic.to_string()));
+    let lines = section.lines();
+    let rates = lines.rates.iter().map(|(broker, rate)| (format!("{broker} on its line"), rate.to_string()));
+    let own_edges = lines.own_edges.iter().map(|edge| (format!("edge {edge}"), "has its own line".to_owned()));
+    ends.chain(rates).chain(own_edges).collect()
 }
 
 fn changed<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {

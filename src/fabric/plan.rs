@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 pub use self::served::{sections_of, tenants_of};
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, MqttTerms, RetainedTerms, Site, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, LineRate, MqttTerms, RetainedTerms, Site, StreamTerms};
 use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -22,6 +22,7 @@ mod controller;
 mod gaps;
 mod grace;
 mod homes;
+mod lines;
 mod mqtt;
 mod names;
 mod omitted;
@@ -45,6 +46,7 @@ pub use ca::CaPlan;
 pub use glocal_settings::units::exact_size;
 pub use grace::{GRACE_PERIOD, period_text};
 pub(crate) use homes::in_plan;
+pub use lines::brokers_with_new_lines;
 pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{PartFile, parse_part, parse_tenant_file, render_part};
@@ -152,6 +154,8 @@ pub struct NodePlan {
     pub join: bool,
     /// Its own grace period in seconds, in place of the fabric's.
     pub grace_period_s: Option<u32>,
+    /// Rates of the line that its edges share.
+    pub line: LineRate,
     /// Tenants of its region that it serves; `None` for all. It also serves those on its edges.
     pub tenants: Option<BTreeSet<TenantId>>,
     /// Keys of its configuration that name the database of its cell, and the master key of its streams.
@@ -257,6 +261,8 @@ pub struct EdgePlan {
     pub tenants: Vec<TenantId>,
     /// True if its link is paid by the byte.
     pub is_metered: bool,
+    /// True if it does not use the lines of its ends.
+    pub has_own_line: bool,
     /// Rates and metric.
     pub traffic: TrafficPlan,
 }

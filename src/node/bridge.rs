@@ -15,6 +15,7 @@ mod dial;
 mod duplicate;
 mod ended;
 mod follow;
+mod lines;
 mod path;
 mod race;
 mod reader;
@@ -36,8 +37,8 @@ use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
 use glocal_wire::control::{
-    BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, FEATURE_WAKE, FEATURE_WIDE_STREAMS,
-    Ready,
+    BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_LINES, FEATURE_METERED, FEATURE_WAKE,
+    FEATURE_WIDE_STREAMS, Ready,
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -46,10 +47,12 @@ use crate::context::Context;
 use crate::edges::attach::DialId;
 use crate::edges::status::{ConnectionState, EdgeStatus, Failure, Holder};
 use crate::os::handoff::Handoff;
+use crate::trust::tls::pace::Timers;
 use crate::trust::{PeerChain, Usage};
 
 pub(crate) use accept::{TunnelServer, serve};
 pub(crate) use dial::start_diallers;
+pub(crate) use lines::start_lines;
 
 use allowed::exchange_allowed;
 use carrier::Carrier;
@@ -75,8 +78,8 @@ struct Candidate {
 struct Dialled {
     edge: EdgeKey,
     number: u64,
-    /// Pace for which the connection has its timers.
-    asked: Pace,
+    /// Timers of the connection.
+    asked: Timers,
 }
 
 impl Candidate {
@@ -184,7 +187,7 @@ async fn exchange_hello(
     let (mut control, edge, peer) = if let Some(Dialled { edge, number, asked }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&with_features(hello(shared, link.edge(), number), asked).into()).await?;
+        control.writer.send(&with_features(hello(shared, link.edge(), number), asked.pace).into()).await?;
         let peer = control.hello().await?;
         if check_hello(shared, &peer, peer_node)? != edge {
             return Err(HandshakeError::Edge.into());
@@ -208,7 +211,7 @@ async fn exchange_hello(
     };
     control.hello_done();
     let is_dedicated = peer.features & FEATURE_DEDICATED != 0;
-    let is_agreed = candidate.dialled.is_none_or(|dialled| dialled.asked == pace_of(&peer));
+    let is_agreed = candidate.dialled.is_none_or(|dialled| dialled.asked.pace == pace_of(&peer));
     let pace = if is_agreed { pace_of(&peer) } else { Pace::Fast };
     Ok(Introduction { edge, control, peer, is_dedicated, pace })
 }
@@ -292,7 +295,10 @@ async fn serve_bridge(
         return Ended::new(Failure::Handshake, "no such edge");
     };
     link.edge().set_pace(introduction.pace);
-    if introduction.pace != Pace::Metered && candidate.dialled.is_some_and(|dialled| dialled.asked == Pace::Metered) {
+    link.inbox().with(|lanes| lanes.set_peer_grants(introduction.peer.features & FEATURE_LINES != 0));
+    if introduction.pace != Pace::Metered
+        && candidate.dialled.is_some_and(|dialled| dialled.asked.pace == Pace::Metered)
+    {
         tracing::warn!(edge = %link.edge().name(), "the edge is not metered, because its peer has an earlier release");
     }
     let exchanged = exchange_allowed(context, &link, &candidate.connection, &mut introduction.control);
@@ -403,8 +409,8 @@ async fn carry(
     let incoming = Arc::new(incoming);
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
-    let asked_metered = candidate.dialled.map(|dialled| dialled.asked == Pace::Metered);
-    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked_metered, features);
+    let asked = candidate.dialled.map(|dialled| dialled.asked);
+    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked, features);
     let grace_ms = context.config().bridge_grace_ms;
     let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().pace());
     let path = Arc::new(path);

@@ -26,10 +26,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use glocal_client::dial::Proxy;
+use glocal_core::access::bundle::LineRate;
 use glocal_core::access::naming::NamingMode;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::listener::{Listener, Ports};
+use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
 
@@ -157,6 +159,8 @@ pub struct Config {
     pub unknown_edges: Vec<EdgeConfig>,
     /// Edges of this node in the bundle that the file's list omits; empty until the node has read a bundle.
     pub disabled_edges: Vec<EdgeConfig>,
+    /// Rates of the line that the edges share; empty until the node has read a bundle.
+    pub line: LineRate,
     /// Addresses that the controller has named for the edges that this node dials.
     pub fetched_addresses: BTreeMap<Label, HostPort>,
     /// Addresses of tunnels that the controller has named for these edges.
@@ -266,9 +270,13 @@ pub struct EdgeConfig {
     pub tenant_rate_bits_per_second: Option<u64>,
     /// `metric`: added to the measured cost of the edge.
     pub metric: u32,
+    /// Rates and lines of both ends; empty until the node has read a bundle.
+    pub path: StatedPath,
+    /// True if the plan says that the edge does not use the lines of its ends.
+    pub has_own_line: bool,
     /// `lane_bytes`: maximum queued bytes in one lane.
     pub lane_bytes_max: usize,
-    /// `queue_bytes`: maximum queued bytes in all lanes.
+    /// `queue_bytes`: queued bytes in all lanes from which the edge is full.
     pub queue_bytes_max: usize,
     /// `certificates`: this node's certificates for connections of single tenants, at most one per tenant.
     pub certificates: Vec<TenantCertificate>,
@@ -288,6 +296,14 @@ pub struct TenantCertificate {
 }
 
 impl EdgeConfig {
+    /// Returns true if each tenant has a connection of its own, and no stated rate makes them take turns.
+    #[must_use]
+    pub fn ignores_weights(&self) -> bool {
+        let StatedPath { own, peer } = self.path;
+        let rates = [self.rate_bits_per_second, own.line.uplink_bits_per_s, peer.line.downlink_bits_per_s];
+        self.mode == EdgeMode::Dedicated && rates.iter().all(Option::is_none)
+    }
+
     /// Returns true if the edge has an address of either kind.
     pub const fn has_address(&self) -> bool {
         !self.addresses.is_empty() || !self.tunnels.is_empty()
@@ -318,6 +334,12 @@ pub struct Loaded {
 }
 
 impl Config {
+    /// Returns the stated facts about an edge. An unknown edge has none.
+    #[must_use]
+    pub fn path_of(&self, edge: &Label) -> StatedPath {
+        self.edges.iter().find(|known| known.name == *edge).map(|known| known.path).unwrap_or_default()
+    }
+
     /// Returns the naming mode. `transition` decides before the others.
     pub const fn naming_mode(&self) -> NamingMode {
         match (self.transition, self.tenant_namespacing, self.strict) {

@@ -208,6 +208,7 @@ async fn start_owners(
 
 /// Starts the tasks that maintain edges, acknowledged messages, advisories, files and the incarnation.
 fn start_maintenance(context: &Context) {
+    bridge::start_lines(context);
     bridge::start_diallers(context);
     context.tasks.spawn(reliable_task::run(context.clone()));
     context.tasks.spawn(advisories::run(context.clone()));

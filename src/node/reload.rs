@@ -274,6 +274,7 @@ impl Held {
     /// Creates links for new edges, and retires edges that are not configured any more. Returns the links that need a dialler.
     fn arrange_links(&mut self, context: &Context, config: &Config, tenants: &Tenants) -> Vec<Arc<Link>> {
         let before = context.config();
+        start::shape_line(&context.shared, config, context.clock);
         let mut kept = Vec::new();
         let mut dialled = Vec::new();
         for edge in &config.edges {
@@ -313,6 +314,7 @@ fn update_link(context: &Context, link: &Link, known: Option<&EdgeConfig>, edge:
         link.edge().set_dedicated(is_dedicated);
         end_bridge(context, link);
     }
+    start::attach_to_lines(link, edge);
     // Shaping starts a new token bucket, so an edge with the same limits keeps its old one.
     if !known.is_some_and(|known| has_same_limits(known, edge)) {
         start::shape(link, edge, context.clock);

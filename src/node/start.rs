@@ -18,15 +18,16 @@ use glocal_core::control::Control;
 use glocal_core::limits::PACKET_BYTES_DEFAULT;
 use glocal_core::listener::Listener;
 use glocal_core::mesh::edge::{Edge, EdgeKey};
+use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::name::TenantId;
 use glocal_core::policy::Policy;
-use glocal_core::queue::sched::HdwrrConfig;
+use glocal_core::queue::sched::{Direction, HdwrrConfig};
 use glocal_core::quota::rate::TokenBucket;
 use glocal_core::tenant::Tenants;
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::Driver;
 use glocal_engine::shared::Shared;
-use glocal_engine::shared::link::Link;
+use glocal_engine::shared::link::{LineRates, Link};
 
 use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Location, Note, Problem};
 use crate::os::clock::Clock;
@@ -306,6 +307,7 @@ fn assemble(
         links,
         config.broker_security_log_allow,
     ));
+    shape_line(&shared, config, clock);
     shared.numbers.set_secret(crate::os::random::rand_u64());
     Ok((Arc::clone(&shared), Driver::new(control, shared)))
 }
@@ -316,6 +318,7 @@ pub(crate) fn link(edge: &EdgeConfig, key: EdgeKey, tenants: &Tenants, clock: Cl
     handle.set_dedicated(edge.mode == EdgeMode::Dedicated);
     let link = Link::new(handle, HdwrrConfig::default());
     shape(&link, edge, clock);
+    attach_to_lines(&link, edge);
     link.inbox().with(|lanes| {
         lanes.sched_mut().charge_to(Arc::clone(tenants.memory()));
         lanes.agree(tenants, clock.now());
@@ -344,6 +347,25 @@ pub(crate) fn shape(link: &Link, edge: &EdgeConfig, clock: Clock) {
         }
     });
     link.inbox().wake();
+}
+
+/// Sets the lines that an edge passes.
+pub(crate) fn attach_to_lines(link: &Link, edge: &EdgeConfig) {
+    let StatedPath { own, peer } = edge.path;
+    let rates = LineRates {
+        uplink: own.line.uplink_bits_per_s.map(bytes_per_second),
+        downlink: own.line.downlink_bits_per_s.map(bytes_per_second),
+        peer_downlink: peer.line.downlink_bits_per_s.map(bytes_per_second),
+    };
+    link.inbox().push_batch(|lanes| lanes.set_line_rates(rates));
+}
+
+/// Sets the rates of this broker's line.
+pub(crate) fn shape_line(shared: &Shared, config: &Config, clock: Clock) {
+    let rates = [config.line.uplink_bits_per_s, config.line.downlink_bits_per_s];
+    for direction in Direction::ALL {
+        shared.lines.set_rate(direction, direction.of(&rates).map(bytes_per_second), clock.now());
+    }
 }
 
 fn bytes_per_second(bits_per_second: u64) -> u64 {

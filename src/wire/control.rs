@@ -12,6 +12,7 @@ mod body;
 mod bundle;
 mod delivery;
 mod interest;
+mod line;
 mod link;
 mod ranges;
 
@@ -31,6 +32,7 @@ pub use interest::{
 };
 
 pub use bundle::{AllowedApplied, AllowedUpdate, BundleGet, BundleNotice, BundlePart, SectionOffer};
+pub use line::{LineCredit, LineGrant, LineRequest};
 pub use link::{
     LinkAgree, LinkDigest, LinkDown, LinkHome, LinkInventory, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp,
     PathProbeAck,
@@ -74,6 +76,8 @@ pub const FEATURE_CALM: u64 = 64;
 pub const FEATURE_WAKE: u64 = 128;
 /// Bit in [`BridgeHello::features`]: each of the sender's data streams has a receive window of 16 MiB.
 pub const FEATURE_WIDE_STREAMS: u64 = 256;
+/// Bit in [`BridgeHello::features`]: the sender reads [`LineRequest`] and [`LineGrant`], and observes the rates of lines.
+pub const FEATURE_LINES: u64 = 512;
 
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {
@@ -139,6 +143,8 @@ control! {
     Goodbye = 0x0b;
     Error = 0x0c;
     Unreached = 0x0d;
+    LineRequest = 0x0e;
+    LineGrant = 0x0f;
     BridgeHello = 0x10;
     AllowedSet = 0x11;
     Ready = 0x12;

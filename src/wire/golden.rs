@@ -10,11 +10,11 @@ use glocal_core::text::{hex, parse_hex};
 use crate::control::{
     Ack, AllowedApplied, AllowedSet, AllowedUpdate, AnnounceBroker, AnnounceSender, BridgeError, BridgeHello,
     BundleGet, BundleNotice, BundlePart, Control, Delivered, Denied, EdgeExclusion, Error, FEATURE_DEDICATED,
-    ForgetHandles, Goodbye, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, LinkAgree, LinkDigest,
-    LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp, LossQuery, LossReport, Memberless,
-    NoResponders, Overflowed, PathProbeAck, Ping, Pong, Presence, PresenceEnd, PresenceRoot, PresenceSum, Ready,
-    Routed, SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached, Undelivered, Unreached, Unsendable,
-    Unserved, Unsubscribe, Welcome,
+    ForgetHandles, Goodbye, Hello, InterestChange, InterestPull, InterestSum, InterestUpdate, LineCredit, LineGrant,
+    LineRequest, LinkAgree, LinkDigest, LinkDown, LinkHome, LinkKey, LinkObserver, LinkPropose, LinkSilence, LinkUp,
+    LossQuery, LossReport, Memberless, NoResponders, Overflowed, PathProbeAck, Ping, Pong, Presence, PresenceEnd,
+    PresenceRoot, PresenceSum, Ready, Routed, SectionOffer, Subscribe, Subscribed, TenantAttach, TenantAttached,
+    Undelivered, Unreached, Unsendable, Unserved, Unsubscribe, Welcome,
 };
 use crate::data::{DataFrame, DataHead};
 use crate::ext::ExtBuilder;
@@ -143,6 +143,8 @@ fn bridge_controls() -> Vec<(&'static str, Control)> {
         bundle_version: 1,
     };
     vec![
+        ("line-request", LineRequest { lanes: vec![line_credit(false, 70_000)] }.into()),
+        ("line-grant", LineGrant { lanes: vec![line_credit(false, 2_760), line_credit(true, 1)] }.into()),
         ("bridge-hello", hello.clone().into()),
         ("bridge-hello-dedicated", BridgeHello { features: FEATURE_DEDICATED, ..hello }.into()),
         ("allowed-set", AllowedSet { macs: vec![[1; 16], [0xfe; 16]], last: true }.into()),
@@ -231,6 +233,10 @@ fn interest_controls() -> Vec<(&'static str, Control)> {
             LinkSilence { edge: text("a-b"), epoch: 8, by: 1, number: 3, incarnation: 8, signature: [6; 64] }.into(),
         ),
     ]
+}
+
+fn line_credit(is_granted: bool, bytes: u32) -> LineCredit {
+    LineCredit { tenant: text("acme"), is_granted, class: 3, bytes }
 }
 
 /// Returns samples of all control bodies.

@@ -1,8 +1,8 @@
 //! Dead and half-dead peers.
 //!
 //! - FB-42: a silent peer is detected in time, even while writes to it are blocked.
-//! - RB-43: a half-dead peer answers probes, but does not read data streams. The broker reports the edge as down with this
-//!   reason, counts it, and accepts a new bridge.
+//! - RB-43: a half-dead peer answers probes, but does not read data streams. Routes avoid it, and a minute later the broker
+//!   reports the edge as down with this reason, counts it, and accepts a new bridge.
 //!
 //! tier: complete
 
@@ -120,9 +120,13 @@ async fn a_peer_that_answers_and_reads_no_data_is_shown_down_and_healed() {
     assert!(global.edge(EDGE).edge().is_up() && global.edge(EDGE).ups.value() == ups);
     reads.store(false, Ordering::Relaxed);
     let since = Instant::now();
-    assert_eq!(hostile.closed().await, "half-dead");
+    eventually("the silence", async || global.edge(EDGE).state().is_silent.then_some(())).await;
     let took = since.elapsed();
     bounds::check!(took < Duration::from_secs(6), "found after {took:?}, not by the limit of a write");
+    // Congestion looks the same, so the bridge has another minute.
+    let early_end = tokio::time::timeout(Duration::from_secs(55), hostile.connection.closed()).await;
+    assert!(early_end.is_err(), "{early_end:?}");
+    assert_eq!(hostile.closed().await, "half-dead");
     eventually("the edge to be down", async || (!global.edge(EDGE).edge().is_up()).then_some(())).await;
     failed(&global, Failure::HalfDead).await;
     assert_eq!(global.metric("glocal_edge_up", &["edge=\"global-region-a\""]).await, 0);

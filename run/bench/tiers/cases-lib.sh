@@ -12,6 +12,8 @@ PAYLOAD_PER_MILLE=$((940 * 1000 / 1079))
 LONE_MESSAGE_BYTES=300 LONE_ACKNOWLEDGEMENT_BYTES=180
 # Time from a change of the load to the measurement.
 SETTLE_SECONDS=4
+# Time in which new bridges exchange their keys and routes over a thin line.
+START_SECONDS=20
 # Time for which a late message still counts, after the flood has ended.
 LATE_SECONDS=60
 # Messages of the quiet tenant per second, on all edges together.
@@ -77,6 +79,7 @@ case_shares() {
 
 case_idle() {
     local idle forth back worst
+    sleep "$START_SECONDS"
     settle_and_measure "${DURATION:-10}"
     forth=$(wire_rate "$FORTH") back=$(wire_rate "$BACK")
     idle="idle: $(kbit "$forth") forth, $(kbit "$back") back"

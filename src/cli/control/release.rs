@@ -15,7 +15,7 @@ type Release = (u32, u32);
 const RELEASE_OF_FLEET_RULES: Release = (0, 7);
 
 /// Keys of the plan that are newer than the first controller, by the release that has added them.
-const NEWER_KEYS: [(Release, &[&str]); 5] = [
+const NEWER_KEYS: [(Release, &[&str]); 6] = [
     (
         (0, 6),
         &[
@@ -51,6 +51,7 @@ const NEWER_KEYS: [(Release, &[&str]); 5] = [
             "node.grace_period",
         ],
     ),
+    ((0, 11), &["edge.own_line", "node.downlink_rate", "node.uplink_rate"]),
 ];
 
 impl Control {

@@ -81,6 +81,9 @@ fn print_bundle(out: &mut Out, bundle: &Bundle, signature: &str, state: &str) ->
         format!("  {}  {} <-> {}: {tenants}", edge.name, edge.a, edge.b)
     }))?;
     out.lines(bundle.edge_traffic().iter().map(|((edge, broker), traffic)| format!("  {edge}: {broker} {traffic}")))?;
+    let lines = bundle.lines();
+    out.lines(lines.rates.iter().map(|(broker, rate)| format!("  line of {broker}: {rate}")))?;
+    out.lines(lines.own_edges.iter().map(|edge| format!("  {edge}: has its own line")))?;
     out.line("\ntenants")?;
     out.lines(bundle.sections().flat_map(|s| tenant_lines(s, bundle.is_superuser(s.tenant.as_str()))))
 }

@@ -1,9 +1,11 @@
-//! Finds the brokers whose release would ignore the rates and metrics that the plan sets for their edges.
+//! Finds the brokers whose release would ignore the rates and metrics that the plan sets for their edges and lines.
 
-use glocal_core::access::bundle::{EDGE_TRAFFIC, TrafficByEnd};
+use std::collections::BTreeSet;
+
+use glocal_core::access::bundle::{EDGE_TRAFFIC, LINES, TrafficByEnd};
 use glocal_core::name::NodeId;
 use glocal_fabric::Plan;
-use glocal_fabric::plan::brokers_with_new_traffic;
+use glocal_fabric::plan::{brokers_with_new_lines, brokers_with_new_traffic};
 use glocal_fabric::words::join;
 
 use super::{ChangeError, Directory, reports};
@@ -11,7 +13,12 @@ use super::{ChangeError, Directory, reports};
 /// Refuses a change that gives such brokers new settings. Existing settings never delay another change.
 pub(super) fn check(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
     let brokers = too_old(directory, &old.edge_traffic(), new);
-    if brokers.is_empty() { Ok(()) } else { Err(ChangeError::OldEnds(brokers)) }
+    if !brokers.is_empty() {
+        return Err(ChangeError::OldEnds(brokers));
+    }
+    // Only the broker behind a line must know it. Its status names the peers that ignore the line.
+    let brokers = ignoring(directory, new, brokers_with_new_lines(&old.lines(), &new.lines()), LINES);
+    if brokers.is_empty() { Ok(()) } else { Err(ChangeError::OldLines(brokers)) }
 }
 
 /// Returns a warning if a broker ignores its settings. It has then joined with an earlier release, or gone back to one.
@@ -25,12 +32,16 @@ pub(super) fn warning(directory: &Directory, plan: &Plan) -> Option<String> {
 }
 
 fn too_old(directory: &Directory, before: &TrafficByEnd, plan: &Plan) -> Vec<NodeId> {
-    let after = plan.edge_traffic();
-    brokers_with_new_traffic(before, &after)
+    ignoring(directory, plan, brokers_with_new_traffic(before, &plan.edge_traffic()), EDGE_TRAFFIC)
+}
+
+/// Returns those of the brokers that have not reported that they know an extension.
+fn ignoring(directory: &Directory, plan: &Plan, brokers: BTreeSet<&NodeId>, extension: u16) -> Vec<NodeId> {
+    brokers
         .into_iter()
         .filter_map(|broker| plan.node(broker))
         .filter(|node| !node.is_controller())
-        .filter(|node| !reports::knows(node, reports::read(directory, &node.id).as_ref(), EDGE_TRAFFIC))
+        .filter(|node| !reports::knows(node, reports::read(directory, &node.id).as_ref(), extension))
         .map(|node| node.id.clone())
         .collect()
 }

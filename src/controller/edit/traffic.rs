@@ -1,6 +1,6 @@
-//! Edits the rates and the metric of an edge in the plan.
+//! Edits the rates and the metric of an edge in the plan, and the rates of lines.
 
-use glocal_core::access::bundle::TrafficByEnd;
+use glocal_core::access::bundle::{StatedLines, TrafficByEnd};
 use glocal_core::name::{Label, NodeId};
 use glocal_core::text::BitRate;
 use glocal_fabric::plan::TrafficPlan;
@@ -41,24 +41,49 @@ impl Draft {
             write(table, recovered);
         }
     }
+
+    /// Repeats the changes of the lines from the `signed` bundle to the `newest` one.
+    pub(crate) fn recover_lines(&mut self, signed: &StatedLines, newest: &StatedLines) {
+        for broker in signed.rates.keys().chain(newest.rates.keys()) {
+            let rate = newest.rates.get(broker);
+            if rate != signed.rates.get(broker)
+                && let Some(table) = self.find("node", "name", &broker.to_string())
+            {
+                set_or_remove(table, "uplink_rate", rate_value(rate.and_then(|rate| rate.uplink_bits_per_s)));
+                set_or_remove(table, "downlink_rate", rate_value(rate.and_then(|rate| rate.downlink_bits_per_s)));
+            }
+        }
+        for edge in signed.own_edges.symmetric_difference(&newest.own_edges) {
+            if let Some(table) = self.find("edge", "name", edge.as_str()) {
+                set_or_remove(table, "own_line", newest.own_edges.contains(edge).then(|| Value::from(true)));
+            }
+        }
+    }
 }
 
 /// Writes the settings in their shortest form.
 fn write(table: &mut Table, traffic: TrafficPlan) {
-    let rate = |bits_per_s: Option<u64>| bits_per_s.map(|bits| Value::from(BitRate(bits).to_string()));
     let is_symmetric = traffic.dial_rate_bits_per_s == traffic.accept_rate_bits_per_s;
     let settings = [
-        ("rate", rate(traffic.dial_rate_bits_per_s).filter(|_| is_symmetric)),
-        ("dial_rate", rate(traffic.dial_rate_bits_per_s).filter(|_| !is_symmetric)),
-        ("accept_rate", rate(traffic.accept_rate_bits_per_s).filter(|_| !is_symmetric)),
-        ("tenant_rate", rate(traffic.tenant_rate_bits_per_s)),
+        ("rate", rate_value(traffic.dial_rate_bits_per_s).filter(|_| is_symmetric)),
+        ("dial_rate", rate_value(traffic.dial_rate_bits_per_s).filter(|_| !is_symmetric)),
+        ("accept_rate", rate_value(traffic.accept_rate_bits_per_s).filter(|_| !is_symmetric)),
+        ("tenant_rate", rate_value(traffic.tenant_rate_bits_per_s)),
         ("metric", (traffic.metric > 0).then(|| Value::from(i64::from(traffic.metric)))),
     ];
     for (key, value) in settings {
-        if let Some(value) = value {
-            set_value(table, key, value);
-        } else {
-            table.remove(key);
-        }
+        set_or_remove(table, key, value);
+    }
+}
+
+fn rate_value(bits_per_s: Option<u64>) -> Option<Value> {
+    bits_per_s.map(|bits| Value::from(BitRate(bits).to_string()))
+}
+
+fn set_or_remove(table: &mut Table, key: &str, value: Option<Value>) {
+    if let Some(value) = value {
+        set_value(table, key, value);
+    } else {
+        table.remove(key);
     }
 }

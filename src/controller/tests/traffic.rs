@@ -1,6 +1,6 @@
 //! Rates and metrics of edges in a running fabric.
 
-use glocal_core::access::bundle::{EDGE_TRAFFIC, KNOWN_EXTENSIONS};
+use glocal_core::access::bundle::{EDGE_TRAFFIC, KNOWN_EXTENSIONS, LINES, LineRate, StatedLines};
 use glocal_fabric::plan::TrafficPlan;
 
 use super::*;
@@ -73,4 +73,30 @@ fn a_restored_plan_gets_the_settings_of_the_newest_bundle() {
     assert_eq!(glocal_fabric::diff::diff_of_plans(&signed, &newest, |_| false).len(), 2);
     restored.recover(&signed, &newest, &[]);
     assert_eq!(fabric.directory.parse(&restored.text()).unwrap().edges[2].traffic, UNEVEN);
+}
+
+/// Gives `LAB` an uplink, and the last edge its own line.
+fn state_line(draft: &mut Draft) {
+    let uplink = LineRate { uplink_bits_per_s: Some(950_000), downlink_bits_per_s: None };
+    let own_edges = [glocal_core::name::Label::parse("plant-b1--lab-b2").unwrap()].into();
+    draft.recover_lines(&StatedLines::default(), &StatedLines { rates: [(node(LAB), uplink)].into(), own_edges });
+}
+
+#[test]
+fn only_the_broker_behind_a_line_must_know_it_and_a_restored_plan_gets_it() {
+    let fabric = triangle();
+    let signed = fabric.directory.bundle().unwrap();
+    let mut restored = fabric.directory.turn().unwrap().draft().unwrap();
+    for broker in [PLANT, LAB] {
+        report(&fabric, broker, (1..LINES).collect());
+    }
+    assert_refused(fabric.edit(state_line), "need release 0.11.0, which these brokers have not reported: lab/b2.");
+    report(&fabric, LAB, KNOWN_EXTENSIONS.to_vec());
+    fabric.edit(state_line).unwrap();
+
+    let newest = fabric.directory.bundle().unwrap();
+    assert_eq!(newest.lines().rates[&node(LAB)].to_string(), "uplink 950 kbit/s, downlink any rate");
+    assert_eq!(glocal_fabric::diff::diff_of_plans(&signed, &newest, |_| false).len(), 2);
+    restored.recover(&signed, &newest, &[]);
+    assert_eq!(fabric.directory.parse(&restored.text()).unwrap().lines(), newest.lines());
 }

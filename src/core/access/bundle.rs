@@ -23,6 +23,7 @@ mod fleet;
 mod grace;
 mod holding;
 mod home;
+pub(crate) mod lines;
 mod metered;
 mod mqtt;
 mod older;
@@ -51,12 +52,13 @@ pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
     CELL, CONFINED_SITES, EDGE_TRAFFIC, EXCLUDED_BROKERS, Extension, FLEETS, GRACE_PERIODS, KNOWN_EXTENSIONS,
-    LINEAGE_BYTES, OWN_CAS, PAUSED_SITES, SEALED, SITES, SUCCESSORS,
+    LINEAGE_BYTES, LINES, OWN_CAS, PAUSED_SITES, SEALED, SITES, SUCCESSORS,
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use grace::GracePeriods;
 pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
 pub use home::{Cell, Home};
+pub use lines::{LineRate, StatedLines};
 pub use mqtt::{MqttTerms, RetainedTerms};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};

@@ -23,7 +23,7 @@ pub enum Pace {
     /// Routes leave a lost bridge after a second.
     #[default]
     Fast,
-    /// The only edge of a site. Messages leave as soon as on a fast one, but idle exchanges are rarer.
+    /// An edge without a detour, or on a thin line. Messages leave as soon as on a fast one, but idle exchanges are rarer.
     Calm,
     /// The link is paid by the byte.
     Metered,

@@ -4,21 +4,26 @@
 //! There are two levels of deficit-weighted round robin, both in bytes. [`Hdwrr`] shares an edge among tenants by their
 //! weights. `ClassQueue` shares the part of one tenant among its four classes, so a tenant does not get a larger part
 //! by publishing its flood as `live`. The egress of a session is [`SessionLanes`]: control frames go first, then the
-//! session's own tenant and the observed ones take turns by bytes, each with its own `ClassQueue`.
+//! session's own tenant and the observed ones take turns by bytes, each with its own `ClassQueue`. A [`Line`] shares a
+//! link among the lanes of several edges in the same way.
 //!
 //! Guarantees: FIFO within a lane, apart from urgent frames; every pushed byte is sent, reported as dropped, or still queued; every queue is
-//! bounded in memory; work-conserving; the cost of a slice does not depend on the number of tenants, and an idle tenant
-//! costs nothing. The schedulers never read a clock, and never parse or copy a frame.
+//! bounded in memory; work-conserving; the cost of a slice grows only with the logarithm of the number of tenants, and an idle
+//! tenant costs nothing. The schedulers never read a clock, and never parse or copy a frame.
 
 mod backpressure;
+mod class_round;
 mod classes;
+mod credit;
 mod flight;
 mod hdwrr;
 mod lane;
-mod longest;
+mod line;
 mod observed;
 mod pace;
+mod round;
 mod session;
+mod shaper;
 mod urgent;
 mod window;
 mod window_limit;
@@ -27,8 +32,10 @@ use bytes::Bytes;
 
 pub use crate::count::Drop as DropReason;
 pub use classes::ClassConfig;
+pub use credit::CreditWindow;
 pub use flight::Flight;
 pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
+pub use line::{Direction, LaneCredit, Line, Weights};
 pub use session::{ControlOverflow, SessionLanes};
 pub use urgent::{AckedFlow, CumulativeAck, Order};
 pub use window::{Delivered, SendWindow};

@@ -54,6 +54,11 @@ impl TokenBucket {
         self.rate
     }
 
+    /// Returns the greatest number of tokens.
+    pub const fn burst(&self) -> u64 {
+        self.burst
+    }
+
     /// Changes rate and burst from `now` on. Tokens that were earned until then stay, up to the new burst.
     pub fn set(&mut self, rate: u64, burst: u64, now: Time) {
         self.refill(now);

@@ -6,6 +6,9 @@
 //! may use all places. The caller measures the time after each turn. A tenant is not compensated for idle time
 //! (start-time fair queueing, Goyal, Vin and Cheng, 1996).
 //!
+//! Only the ratio of the weights matters. So the clients without a known tenant have the weight of the lightest tenant, and a
+//! change of a weight cancels all leads, which were measured on the old scale.
+//!
 //! The queues have no limit of their own: each task of a tenant queues one item at a time.
 
 use std::cmp::Reverse;
@@ -23,7 +26,7 @@ pub type Payer = Option<TenantKey>;
 pub struct Usage {
     /// Account that pays.
     pub payer: Payer,
-    /// Weight of the payer. Zero counts as one.
+    /// Weight of the tenant. Zero counts as one.
     pub weight: u32,
     /// Processor time in nanoseconds.
     pub nanos: u64,
@@ -46,11 +49,15 @@ pub struct Turns<C> {
     level: Taken,
     /// Number of payers above which idle ones are removed, except those that have used more time than `level`.
     payers_max: usize,
+    /// Least weight of the tenants that were charged since the last change of a weight.
+    least_weight: Option<u32>,
 }
 
 #[derive(Debug)]
 struct Queue<C> {
     taken: Taken,
+    /// Weight of the tenant at its last charge.
+    weight: Option<u32>,
     waiting: VecDeque<C>,
     running: usize,
 }
@@ -69,13 +76,14 @@ impl<C> Turns<C> {
             order: BinaryHeap::new(),
             level: 0,
             payers_max: Self::PAYERS_MIN,
+            least_weight: None,
         }
     }
 
     /// Appends a connection to the queue of its payer. A payer gains nothing from idle time: it then counts as having
     /// used at least as much as the payer that received the latest place.
     pub fn wait(&mut self, payer: Payer, connection: C) {
-        let new = || Queue { taken: 0, waiting: VecDeque::new(), running: 0 };
+        let new = || Queue { taken: 0, weight: None, waiting: VecDeque::new(), running: 0 };
         let queue = self.payers.entry(payer).or_insert_with(new);
         if queue.waiting.is_empty() {
             if queue.running == 0 {
@@ -127,9 +135,21 @@ impl<C> Turns<C> {
     /// Charges processor time to a payer outside of its turns.
     pub fn charge(&mut self, usage: Usage) {
         let Usage { payer, weight, nanos } = usage;
+        if nanos == 0 {
+            return;
+        }
         let level = self.level;
-        let new = || Queue { taken: level, waiting: VecDeque::new(), running: 0 };
-        let queue = self.payers.entry(payer).or_insert_with(new);
+        let new = || Queue { taken: level, weight: None, waiting: VecDeque::new(), running: 0 };
+        let mut queue = self.payers.entry(payer).or_insert_with(new);
+        if payer.is_some() && queue.weight != Some(weight) {
+            if queue.weight.is_some() || self.least_weight.is_none() {
+                self.cancel_leads();
+            }
+            self.least_weight = Some(self.least_weight.map_or(weight, |least| least.min(weight)));
+            queue = self.payers.entry(payer).or_insert_with(new);
+            queue.weight = Some(weight);
+        }
+        let weight = if payer.is_some() { weight } else { self.least_weight.unwrap_or(1) };
         queue.taken += (Taken::from(nanos) << 20) / Taken::from(weight.max(1));
 
         if self.payers.len() > self.payers_max {
@@ -137,6 +157,18 @@ impl<C> Turns<C> {
             self.payers.retain(|_, queue| queue.running > 0 || !queue.waiting.is_empty() || queue.taken > level);
             self.payers_max = Self::PAYERS_MIN.max(2 * self.payers.len());
         }
+    }
+
+    /// Lets all payers begin at the same level, and forgets their weights.
+    #[cold]
+    fn cancel_leads(&mut self) {
+        let level = self.level;
+        for queue in self.payers.values_mut() {
+            queue.taken = level;
+            queue.weight = None;
+        }
+        self.order = self.order.drain().map(|Reverse((_, payer))| Reverse((level, payer))).collect();
+        self.least_weight = None;
     }
 
     /// Returns true if nothing waits.

@@ -20,7 +20,7 @@ use glocal_wire::control::FEATURE_DELTAS;
 use glocal_wire::slice::{DeltaWriter, OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
 use hashbrown::HashMap;
 
-use crate::limits::{LANE_IDLE_MS, PACKET_OVERHEAD_BYTES, SHARED_PAYLOAD_BYTES_MIN};
+use crate::limits::{LANE_IDLE_MS, SHARED_PAYLOAD_BYTES_MIN};
 use crate::shared::Shared;
 use crate::shared::link::{EdgeLanes, Link};
 
@@ -103,8 +103,8 @@ impl LaneWriter {
         if lanes.sched().shaped_rate().is_some() {
             // The scheduler has charged the content of the slices. Slice headers and packet overhead come on top.
             let bytes: usize = writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum();
-            let packets = bytes.div_ceil(lanes.sched().packet_bytes().saturating_sub(PACKET_OVERHEAD_BYTES).max(1));
-            lanes.sched_mut().charge(heads + packets * PACKET_OVERHEAD_BYTES, now);
+            let headers = heads + lanes.sched().header_bytes(bytes.saturating_sub(heads));
+            lanes.sched_mut().charge(headers, now);
         }
         if writes.is_empty() { lanes.sched_mut().ready_at(now).map(Due::Later) } else { Some(Due::Writes(writes)) }
     }
@@ -159,6 +159,7 @@ impl LaneWriter {
         }
         self.finish_part(writes.last_mut());
         lanes.count_drops(&tenants);
+        link.request_credit(lanes, shared);
         writes
     }
 

@@ -1,9 +1,12 @@
 //! Failure detector for the connection to another broker. It detects a silent or dead peer, and data streams that the peer does not read.
 //!
 //! A peer is *silent* if it has sent nothing for max(1 s, 4 × RTT), and *dead* after max(5 s, 10 × RTT). QUIC sends
-//! keep-alives on an idle connection, so a count of received frames and the clock are enough. A data stream is dead if a
-//! probe in it has no answer for max(2 s, 10 × RTT, 100 µs × tenants), while other frames arrive. The operator can add a
+//! keep-alives on an idle connection, so a count of received frames and the clock are enough. The operator can add a
 //! *grace* to all times.
+//!
+//! A peer is also silent while a probe in a data stream has had no answer for max(2 s, 10 × RTT, 100 µs × tenants), although
+//! other frames arrive. Congestion on the path of the answer looks the same, and a new bridge would not help against it. So
+//! the peer is dead only after a further minute without answers or data, or after five minutes.
 //!
 //! On a calm or metered edge, keep-alives are rarer. So silence counts only while a frame of this end awaits its acknowledgement, and only
 //! streams with new data get a probe. On a calm edge, the time until death still counts from the peer's last frame.
@@ -21,7 +24,12 @@ use crate::limits::{LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICR
 /// times in a row, and the peer cannot read past the gap.
 const LOSSY_PROBE_ROUND_TRIPS: u64 = 4 * DEAD_ROUND_TRIPS;
 
-/// State of a peer, by the time since its last frame.
+/// Time without any answer or data after which an overdue probe ends its bridge, in milliseconds.
+const OVERDUE_IDLE_MS_MAX: u64 = 60_000;
+/// Time after which an overdue probe ends its bridge in any case, in milliseconds.
+const OVERDUE_MS_MAX: u64 = 300_000;
+
+/// State of a peer, by the time since its last frame or by its answers to probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pulse {
     /// It answers.
@@ -140,6 +148,12 @@ pub struct PathProbes {
     timeout_micros: u64,
     lost_packets: u64,
     pace: Pace,
+    /// True if the edge shares a thin line, which frequent probes would fill.
+    is_sparing: bool,
+    /// Time of the last answer, or of the last data on any stream.
+    progressed: Time,
+    /// Time since which a probe is overdue.
+    overdue_since: Option<Time>,
 }
 
 /// Byte counts of a bridge at one moment. Both only grow, so a later moment compares greater.
@@ -185,6 +199,9 @@ impl PathProbes {
             timeout_micros,
             lost_packets: 0,
             pace: Pace::Fast,
+            is_sparing: false,
+            progressed: Time(0),
+            overdue_since: None,
         }
     }
 
@@ -203,6 +220,16 @@ impl PathProbes {
             self.timeout_micros += (CALM_PATH_DEAD_MS_MIN - PATH_DEAD_MS_MIN) * 1000;
         }
         self
+    }
+
+    /// Makes the probes of a fast bridge as rare as those of a calm one, or ends that.
+    pub const fn set_sparing(&mut self, is_sparing: bool) {
+        self.is_sparing = is_sparing;
+    }
+
+    /// Notes that the peer's data streams have brought something.
+    pub const fn note_data(&mut self, now: Time) {
+        self.progressed = now;
     }
 
     /// Extends the time of the open probes by a pause in which no answer could be read.
@@ -259,18 +286,31 @@ impl PathProbes {
         let of = |stream: &&mut PathProbe| stream.asked.is_some_and(|asked| asked.id == id);
         let Some(stream) = self.streams.iter_mut().find(of) else { return };
         if let Some(asked) = stream.asked.take() {
-            stream.due = now.plus_millis(match self.pace {
+            let pace = if self.is_sparing && self.pace == Pace::Fast { Pace::Calm } else { self.pace };
+            stream.due = now.plus_millis(match pace {
                 Pace::Fast => PATH_PROBE_MS,
                 Pace::Calm => CALM_PROBE_MS,
                 Pace::Metered => METERED_PROBE_MS,
             });
-            stream.used &= self.pace == Pace::Fast;
+            stream.used &= pace == Pace::Fast;
+            self.progressed = now;
             self.base = self.base.max(asked.before);
         }
     }
 
+    /// Returns the state of the peer by its answers.
+    pub fn check(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> Pulse {
+        if !self.is_stuck(transmitted, rtt_micros, now) {
+            self.overdue_since = None;
+            return Pulse::Heard;
+        }
+        let since = *self.overdue_since.get_or_insert(now);
+        let is_idle = now >= since.max(self.progressed).plus_millis(OVERDUE_IDLE_MS_MAX);
+        if is_idle || now >= since.plus_millis(OVERDUE_MS_MAX) { Pulse::Dead } else { Pulse::Silent }
+    }
+
     /// Returns true if the answer to a probe is overdue.
-    pub fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
+    fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
@@ -441,6 +481,47 @@ mod tests {
         path.note_lost(1);
         let is_stuck = |ms| path.is_stuck(200, 1_000_000, Time::from_millis(ms));
         assert_eq!([0, 39_999, 40_000].map(is_stuck), [false, false, true]);
+    }
+
+    #[test]
+    fn an_overdue_probe_ends_the_bridge_after_a_minute_without_data_or_after_five() {
+        for (data_until_s, dead_at_s) in [(0, 62), (100, 160), (1_000, 302)] {
+            let mut path = PathProbes::new(0, 1);
+            path.wrote(0, 100);
+            path.ask(200, Time(0));
+            let mut states = (0..=dead_at_s).map(|second| {
+                let now = Time::from_millis(second * 1_000);
+                if second <= data_until_s {
+                    path.note_data(now);
+                }
+                path.check(200, 0, now)
+            });
+            assert!(states.by_ref().take(2).all(|state| state == Pulse::Heard));
+            assert_eq!(states.position(|state| state != Pulse::Silent), usize::try_from(dead_at_s - 2).ok());
+            assert_eq!(path.check(200, 0, Time::from_millis(dead_at_s * 1_000)), Pulse::Dead);
+        }
+    }
+
+    #[test]
+    fn a_late_answer_ends_the_silence() {
+        let ms = Time::from_millis;
+        let mut path = PathProbes::new(0, 1);
+        path.wrote(0, 100);
+        path.ask(200, ms(0));
+        assert_eq!([0, 50_000].map(|at| path.check(200, 0, ms(at))), [Pulse::Heard, Pulse::Silent]);
+        path.on_answer(1, ms(51_000));
+        assert_eq!(path.check(200, 0, ms(200_000)), Pulse::Heard);
+    }
+
+    #[test]
+    fn on_a_thin_line_an_idle_stream_gets_no_probe() {
+        let ms = Time::from_millis;
+        let mut path = PathProbes::new(0, 1);
+        path.set_sparing(true);
+        path.wrote(0, 100);
+        assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
+        path.on_answer(1, ms(0));
+        assert_eq!(path.ask(300, ms(CALM_PROBE_MS)), []);
     }
 
     #[test]

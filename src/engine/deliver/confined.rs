@@ -175,6 +175,7 @@ pub(crate) fn may_control(region: Region<'_>, control: &Control) -> bool {
         C::TenantAttach(_) | C::TenantAttached(_) | C::AnnounceBroker(_) | C::AnnounceSender(_) => false,
         C::ForgetHandles(_) | C::Routed(_) | C::AllowedUpdate(_) | C::AllowedApplied(_) | C::PathProbeAck(_) => false,
         C::LinkPropose(_) | C::LinkAgree(_) | C::LinkKey(_) | C::LinkUp(_) | C::LinkDown(_) | C::LinkDigest(_) => false,
+        C::LineRequest(_) | C::LineGrant(_) => false,
         C::LinkInventory(_) | C::LinkObserver(_) | C::LinkHome(_) | C::LinkSilence(_) => false,
         C::BundleNotice(_) | C::SectionOffer(_) | C::BundleGet(_) | C::BundlePart(_) => false,
         C::Presence(_) | C::PresenceEnd(_) | C::PresenceRoot(_) | C::PresenceSum(_) | C::EdgeExclusion(_) => false,

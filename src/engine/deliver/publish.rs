@@ -280,7 +280,8 @@ fn publish_part(
         }
         if message.destination.class().is_reliable() {
             reserve::in_lanes(shared, sessions, message, now, batch)?;
-            reserve::in_windows(publisher, &brokers, &found.routes, message, now)?;
+            let has_sessions = || sessions.needing_room().next().is_some();
+            reserve::in_windows(publisher, &brokers, &found.routes, has_sessions, message, now)?;
         }
         progress.has_room = true;
         // Counted only now, so that a publish that waits for room counts them once.
@@ -473,7 +474,7 @@ fn publish_to_home(
     let mut brokers = TargetBrokers::new();
     brokers.push(TargetBroker::home(home.broker, home.group));
 
-    reserve::in_windows(publisher, &brokers, routes, &copy, now)?;
+    reserve::in_windows(publisher, &brokers, routes, || false, &copy, now)?;
 
     let may_await = publisher.awaits_home(message, home.class);
     let is_awaited = may_await && !is_speculative;
@@ -508,7 +509,7 @@ pub(crate) fn publish_to_broker(
     batch: &mut Batch,
 ) -> Result<(), Full> {
     let publisher = Publisher { shared, session, number: None, is_granted: false, entering: None };
-    reserve::in_windows(&publisher, std::slice::from_ref(&broker), routes, message, now)?;
+    reserve::in_windows(&publisher, std::slice::from_ref(&broker), routes, || false, message, now)?;
     queue_for_broker(shared, session, routes, broker, message, now, batch);
     Ok(())
 }

@@ -30,6 +30,7 @@ mod probe;
 mod request;
 mod retransmit;
 mod sending;
+pub(crate) mod windows;
 
 pub(crate) use arrival::{Arrived, arrive};
 pub(crate) use request::unserved;

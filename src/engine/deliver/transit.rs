@@ -58,8 +58,7 @@ fn is_delayed(shared: &Shared, tenant: &Tenant, target: BrokerIndex, age_ms: u64
     if hop.edge.pace() == Pace::Metered && age_ms < METERED_DELAYED_MS {
         return false;
     }
-    let is_first_hop_alive = shared.link(hop.edge.key()).is_some_and(|link| !link.is_silent());
-    is_first_hop_alive && !shared.reliable.silenced.read().contains(&target)
+    super::reliable::windows::responds(shared, tenant, target)
 }
 
 /// Returns true if messages to or from the tenant's home are delayed.

@@ -109,6 +109,7 @@ impl Driver {
         self.shared.renew((head.epoch, head.version), Arc::clone(&policy), Arc::clone(&brokers), links);
         let (refused, narrowed) = self.control.renew(head, brokers, edges, &policy, now);
         self.purge(&narrowed);
+        self.shared.lines.forgive_debts();
         for link in self.shared.links().iter() {
             link.inbox().with(|lanes| lanes.agree(policy.tenants(), now));
             // A tenant that was above its cap may have something to send now.

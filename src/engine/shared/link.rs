@@ -28,9 +28,12 @@ use crate::message::encoder::append;
 use crate::message::sender::Sender;
 use crate::shared::link_state::Outbox;
 
-mod meter;
+mod credit;
+pub(super) mod meter;
 mod saturation;
 
+use credit::EdgeLines;
+pub use credit::{CreditFrames, LineRates, WireReport};
 use meter::Meter;
 pub use meter::TenantLoad;
 use saturation::Saturation;
@@ -41,6 +44,7 @@ pub struct Link {
     edge: Arc<Edge>,
     inbox: Inbox<EdgeLanes>,
     outbox: Inbox<Outbox>,
+    credit_frames: Inbox<CreditFrames>,
     is_silent: AtomicBool,
 }
 
@@ -49,7 +53,14 @@ impl Link {
     #[must_use]
     pub fn new(edge: Arc<Edge>, config: HdwrrConfig) -> Self {
         let inbox = Inbox::new(EdgeLanes::new(config));
-        Self { edge, inbox, outbox: Inbox::new(Outbox::default()), is_silent: AtomicBool::new(false) }
+        let outbox = Inbox::new(Outbox::default());
+        Self {
+            edge,
+            inbox,
+            outbox,
+            credit_frames: Inbox::new(CreditFrames::default()),
+            is_silent: AtomicBool::new(false),
+        }
     }
 
     /// Returns true while the bridge is up, but its peer does not answer.
@@ -75,6 +86,11 @@ impl Link {
     /// Returns the queue of the control stream.
     pub const fn outbox(&self) -> &Inbox<Outbox> {
         &self.outbox
+    }
+
+    /// Returns the queue of the control stream for requests and grants on lines.
+    pub const fn credit_frames(&self) -> &Inbox<CreditFrames> {
+        &self.credit_frames
     }
 }
 
@@ -185,6 +201,7 @@ pub struct EdgeLanes {
     /// Maximum rate of each tenant at this edge, in bytes per second. It applies in addition to the tenant's own limit.
     tenant_bytes_per_s: Option<u64>,
     saturation: Saturation,
+    lines: EdgeLines,
     /// Tenant of the last slice with a message.
     last_served: Option<TenantKey>,
 }
@@ -210,6 +227,7 @@ impl EdgeLanes {
             purged: BTreeSet::new(),
             tenant_bytes_per_s: None,
             saturation: Saturation::default(),
+            lines: EdgeLines::default(),
             last_served: None,
         }
     }
@@ -300,6 +318,7 @@ impl EdgeLanes {
         for tenant in keys {
             self.sched.purge(tenant, &mut self.drops);
         }
+        self.sched.forget_credit();
         self.announced.clear();
         self.announced_bytes = 0;
         self.purged.clear();

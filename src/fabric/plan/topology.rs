@@ -12,6 +12,7 @@ use rustls_pki_types::ServerName;
 
 use super::grace::read_grace_period;
 use super::homes::read_store;
+use super::lines::read_line;
 use super::names::{ReadName as _, label_name, node_name};
 use super::public::{check_addresses, read_addresses};
 use super::shared_port::TUNNEL_SCHEME;
@@ -104,6 +105,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         public: read_addresses(table),
         join,
         grace_period_s: read_grace_period(table),
+        line: read_line(table),
         // The entries are read when the tenants are known.
         tenants: table.value("tenants").map(|_| BTreeSet::new()),
         store: read_store(table, join),
@@ -204,6 +206,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
         if is_metered && patterns.is_empty() {
             table.at.report_key("metered", "needs a tenant on the edge, because the tenants' rules tell the brokers");
         }
+        let has_own_line = table.flag("own_line").unwrap_or(false);
         let traffic = TrafficPlan::read(table);
         let dial = dial?;
         let accept = accept?;
@@ -232,6 +235,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             patterns: patterns.into_iter().map(|t| t.value).collect(),
             tenants: carried,
             is_metered,
+            has_own_line,
             traffic,
         })
     })

@@ -1,7 +1,7 @@
 //! Handles the control frames between two brokers, such as link state and probes, once their connection (*bridge*) is up.
 //!
-//! Three parts run concurrently. One reads frames, one answers the peer's probes, and one does the slow work. A busy control task
-//! therefore delays no answer to a probe, in either direction.
+//! Four parts run concurrently. One reads frames, one answers the peer's probes, one sends requests and grants for lines, and one
+//! does the slow work. A busy control task therefore delays neither the answer to a probe nor a grant, in either direction.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Command, Outcome};
-use glocal_engine::shared::link::Link;
+use glocal_engine::shared::link::{CreditFrames, Link};
 use glocal_engine::shared::link_state;
 use glocal_wire::control::{BridgeError, Control, FEATURE_WAKE, PathProbeAck, Ping};
 use tokio::sync::mpsc;
@@ -58,8 +58,10 @@ impl Conversation<'_> {
     ) -> Ended {
         let ControlStream { mut writer, reader } = control;
         let (arrivals, arrived) = mpsc::channel(BRIDGE_FRAMES_WAITING_MAX);
+        let link = follower.link();
         let Err(ended) = tokio::select! {
-            ended = read(self.context, reader, self.path, arrivals) => ended,
+            ended = read(self.context, link, reader, self.path, arrivals) => ended,
+            ended = send_credit_frames(self.context, link, &writer) => ended,
             ended = answer(&writer, to_answer) => ended,
             ended = self.converse(follower, &writer, arrived) => ended,
         };
@@ -126,15 +128,18 @@ impl Conversation<'_> {
     }
 }
 
-/// Reads frames. Answers to probes are handled at once.
+/// Reads frames. Answers to probes, and requests and grants for lines, are handled at once.
 async fn read(
     context: &Context,
+    link: &Link,
     mut reader: ControlReader,
     path: &Path,
     arrivals: mpsc::Sender<Control>,
 ) -> Result<Infallible, Ended> {
     loop {
-        match reader.receive_slowly(|| path.note_advance()).await? {
+        let frame = reader.receive_slowly(|| path.note_advance()).await?;
+        let Some(frame) = link.on_credit_frame(frame, &context.shared, context.clock.now()) else { continue };
+        match frame {
             Control::PathProbeAck(ack) => path.on_answer(ack.id, context.clock.now()),
             // The stream ends after this frame. Return the error itself, not the end of the stream.
             Control::BridgeError(error) => {
@@ -151,6 +156,15 @@ async fn read(
 async fn answer(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> Result<Infallible, Ended> {
     while let Some(id) = to_answer.recv().await {
         writer.send(&PathProbeAck { id }.into()).await?;
+    }
+    std::future::pending().await
+}
+
+/// Sends this end's requests for the peer's downlink, and the grants of its own.
+async fn send_credit_frames(context: &Context, link: &Link, writer: &ControlWriter) -> Result<Infallible, Ended> {
+    let take = |frames: &mut CreditFrames| Some(frames.take(&context.shared.tenants()));
+    while let Some(mut frames) = poll_fn(|cx| link.credit_frames().poll_drain(cx, take)).await {
+        writer.write(&mut frames).await?;
     }
     std::future::pending().await
 }

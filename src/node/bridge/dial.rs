@@ -22,7 +22,7 @@ use crate::config::EdgeConfig;
 use crate::context::Context;
 use crate::edges::status::{EdgeStatus, Failure};
 use crate::os::random::rand_u64;
-use crate::trust::tls::pace::{self, Way};
+use crate::trust::tls::pace::{self, Timers, Way};
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.
 pub(crate) fn start_diallers(context: &Context) {
@@ -80,7 +80,7 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
             if let Some(failure) = failure {
                 redial.ended(failure == Failure::DuplicateNode, lived_ms);
             }
-            if dial.pace == Pace::Metered {
+            if dial.timers.pace == Pace::Metered {
                 redial.metered_pause_ms(lived_ms, rand_u64())
             } else {
                 redial.pause_ms(rand_u64())
@@ -201,10 +201,10 @@ pub(super) async fn connect_udp(
     mut config: quinn::ClientConfig,
     remote: SocketAddr,
     name: &str,
-    pace: Pace,
+    timers: Timers,
     advice: &str,
 ) -> Result<quinn::Connection, Ended> {
-    pace::ask(&mut config, Way::Udp, pace).map_err(|error| Ended::new(Failure::Unreachable, error))?;
+    pace::ask(&mut config, Way::Udp, timers).map_err(|error| Ended::new(Failure::Unreachable, error))?;
     connect(endpoint, config, remote, name).await.unwrap_or_else(|| {
         let text = format!(
             "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass{advice}",

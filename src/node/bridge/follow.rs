@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 
 use glocal_core::access::bundle::{Holding, Piece};
+use glocal_core::mesh::edge::Pace;
 use glocal_core::name::TenantId;
 use glocal_core::time::Time;
 use glocal_engine::bridge::allowance::Allowance;
@@ -24,6 +25,7 @@ use crate::config::{Config, TenantSet};
 use crate::context::Context;
 use crate::edges::status::Failure;
 use crate::reloader::{BundleRefusal, Refused};
+use crate::trust::tls::pace::Timers;
 use crate::trust::{BundleFileError, Unsigned, section_piece, unix_now, verify_head};
 
 /// Maximum number of sections that are applied together.
@@ -45,8 +47,8 @@ pub(super) struct Follower<'b> {
     pieces: Vec<Piece>,
     /// Version of this end's bundle for which the peer's claim of a newer one was accepted once.
     excused: Option<(u64, u64)>,
-    /// True if this end has asked for a metered edge in its dial; `None` if the peer has dialled.
-    asked_metered: Option<bool>,
+    /// Timers that this end has asked for in its dial; `None` if the peer has dialled.
+    asked: Option<Timers>,
     peer_takes_patches: bool,
 }
 
@@ -57,7 +59,7 @@ impl<'b> Follower<'b> {
         connection: &'b quinn::Connection,
         allowance: Allowance,
         tenants: Option<TenantConnections>,
-        asked_metered: Option<bool>,
+        asked: Option<Timers>,
         features: u64,
     ) -> Self {
         Self {
@@ -71,7 +73,7 @@ impl<'b> Follower<'b> {
             holding: Weak::new(),
             pieces: Vec::new(),
             excused: None,
-            asked_metered,
+            asked,
             peer_takes_patches: features & FEATURE_PATCHES != 0,
         }
     }
@@ -150,6 +152,9 @@ impl<'b> Follower<'b> {
         let before = std::mem::replace(&mut self.config, Arc::clone(&config));
         let is_reconfigured =
             !Arc::ptr_eq(&before, &config) && tenants_of(&before, self.link) != tenants_of(&config, self.link);
+        if !Arc::ptr_eq(&before, &config) {
+            self.check_acks()?;
+        }
         if is_reconfigured {
             self.gossip.reconsider();
         }
@@ -173,13 +178,26 @@ impl<'b> Follower<'b> {
 
     /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot change its timers.
     fn check_timing(&self, holding: &Holding) -> Result<(), Ended> {
-        match self.asked_metered {
+        match self.asked.map(|timers| timers.pace == Pace::Metered) {
             Some(asked) if asked != holding.bundle().is_metered(self.link.edge().name()) => {
                 let change = if asked { "is no longer metered" } else { "has become metered" };
                 Err(Ended::new(Failure::Closed, format!("the edge {change}, and is dialled again")))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Ends the bridge if the stated rates have become very asymmetric since the dial. Rare acknowledgements do no harm when the
+    /// rates are even again, so that change waits for the next dial.
+    fn check_acks(&self) -> Result<(), Ended> {
+        let has_frequent_acks = self.asked.is_some_and(|timers| !timers.has_rare_acks);
+        if has_frequent_acks && self.config.path_of(self.link.edge().name()).is_asymmetric() {
+            return Err(Ended::new(
+                Failure::Closed,
+                "the edge's rates have become asymmetric, and it is dialled again",
+            ));
+        }
+        Ok(())
     }
 
     /// Handles a frame of the peer. Returns the frame if it is not about changes.

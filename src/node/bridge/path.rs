@@ -7,11 +7,14 @@
 //! Probes in the data streams detect half-dead peers. The writer puts them into the streams that it uses. The peer's
 //! readers pass them to its control stream, which answers. A peer that does not support probes receives none.
 //!
+//! An overdue probe first makes the peer count as silent, so that routes take a detour. The bridge ends much later.
+//!
 //! On a slow link, an answer can wait for seconds behind link state. So the probes' clock pauses while other control frames arrive.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -23,14 +26,16 @@ use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::bridge::liveness::{Liveness, PathProbes, Pulse};
 use glocal_engine::driver::Command;
+use glocal_engine::shared::link::WireReport;
 use glocal_wire::control::{FEATURE_PATH_PROBE, FEATURE_WIDE_STREAMS};
 use glocal_wire::slice::probe_slice;
 use parking_lot::Mutex;
-use quinn::FrameStats;
+use quinn::{ConnectionStats, FrameStats, UdpStats};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
+use crate::config::Config;
 use crate::context::Context;
 use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::limits::SILENCE_LOG_MS;
@@ -38,11 +43,18 @@ use crate::net::congestion::Window;
 
 /// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
 const LIVENESS_CHECK_MS: u64 = 100;
+/// Size of the headers of Ethernet, IP and UDP before each datagram, in bytes.
+const IPV4_HEADERS_BYTES: u64 = 42;
+const IPV6_HEADERS_BYTES: u64 = 62;
+/// Size of a full packet on a slow link, in bytes.
+const ETHERNET_PACKET_BYTES: u64 = 1_500;
 
 /// Result of one check of a connection.
 pub(super) struct Measured {
     /// Smoothed round-trip time.
     rtt_micros: u64,
+    /// True while heavy loss keeps the send window below its ordinary size.
+    is_capped: bool,
     /// The peer's address, if it has changed.
     moved_to: Option<SocketAddr>,
 }
@@ -50,6 +62,7 @@ pub(super) struct Measured {
 impl Measured {
     pub(super) fn apply(self, state: &mut ConnectionState) {
         state.rtt_micros = self.rtt_micros;
+        state.is_window_capped = self.is_capped;
         if let Some(remote) = self.moved_to {
             state.remote = remote.to_string();
         }
@@ -70,8 +83,9 @@ pub(super) struct Path {
     /// `bridge_grace_ms`.
     grace_ms: u64,
     pace: Pace,
-    /// `None` if the window must keep its base limit. A write that waited for the peer's receive window would stop all tenants.
-    growing_window: Option<Window>,
+    window: Option<Window>,
+    /// False if the window must keep its base limit. A write that waited for the peer's receive window would stop all tenants.
+    may_window_grow: bool,
 }
 
 impl Path {
@@ -97,19 +111,20 @@ impl Path {
             is_unread: AtomicBool::new(false),
             grace_ms,
             pace,
-            growing_window: Window::of(connection).filter(|_| features & FEATURE_WIDE_STREAMS != 0),
+            window: Window::of(connection),
+            may_window_grow: features & FEATURE_WIDE_STREAMS != 0,
         };
         (path, to_answer)
     }
 
     /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's state.
-    /// Each check also adds the connection's bytes to the counters of its edge, and adapts the limit of its send window.
+    /// Each check also adds the connection's bytes to the counters and the rates of its edge, and adapts its send window.
     pub(super) async fn watch(&self, context: &Context, edge: &EdgeStatus, update: impl Fn(Measured)) -> Ended {
         let clock = context.clock;
         let mut limit = WindowLimit::default();
         let mut remote = self.connection.remote_address();
-        let mut sent = 0;
-        let mut arrived = 0;
+        let mut counted = ConnectionStats::default();
+        let mut config = Weak::new();
         let first = self.connection.stats();
         let mut liveness = Liveness::new(received(&first.frame_rx), clock.now())
             .with_grace(self.grace_ms)
@@ -122,37 +137,62 @@ impl Path {
             let now = clock.now();
             let rtt_micros = micros(stats.path.rtt);
             let earlier = std::mem::replace(&mut remote, self.connection.remote_address());
-            update(Measured { rtt_micros, moved_to: (remote != earlier).then_some(remote) });
-            edge.sent_bytes.add(stats.udp_tx.bytes - sent);
-            edge.received_bytes.add(stats.udp_rx.bytes - arrived);
-            sent = stats.udp_tx.bytes;
-            arrived = stats.udp_rx.bytes;
-            if let Some(window) = &self.growing_window {
+            let is_capped = self.window.as_ref().is_some_and(Window::is_capped);
+            update(Measured { rtt_micros, is_capped, moved_to: (remote != earlier).then_some(remote) });
+            let before = std::mem::replace(&mut counted, stats);
+            count_traffic(context, edge, [&before, &stats], remote, now);
+            self.follow_config(context, edge, &mut config);
+            if self.may_window_grow
+                && let Some(window) = &self.window
+            {
                 let lost_packets = stats.path.lost_packets;
                 let sample = PathSample { in_flight_bytes: window.used_bytes(), lost_packets, rtt_micros };
                 limit.follow(sample, context.shared.tenants().memory(), now);
                 window.set_limit(&self.connection, limit.bytes());
             }
-            if let Some(probes) = &self.probes {
-                let is_queued =
-                    self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);
-                let mut probes = probes.lock();
-                probes.note_lost(stats.path.lost_packets);
-                probes.excuse(if is_queued { liveness.passed_micros(now) } else { liveness.pause_micros(now) });
-            }
+
+            let streams = self.check_probes(&liveness, [&before, &stats], now);
             liveness.note_sent(awaiting_acks(&stats.frame_tx));
             let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);
             if peer == Pulse::Dead {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }
-            let is_silent = peer == Pulse::Silent;
-            self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
-            let is_stuck = |probes: &Mutex<PathProbes>| probes.lock().is_stuck(stats.udp_tx.bytes, rtt_micros, now);
-            if self.probes.as_ref().is_some_and(is_stuck) {
+            if streams == Pulse::Dead {
                 let detail = "the peer answers, but does not read a stream that carries data";
                 return Ended::new(Failure::HalfDead, detail);
             }
+            let is_silent = peer == Pulse::Silent || streams == Pulse::Silent;
+            self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
         }
+    }
+
+    /// Adapts the probes and the send window to the stated rates, if the configuration is no longer the `known` one.
+    fn follow_config(&self, context: &Context, edge: &EdgeStatus, known: &mut Weak<Config>) {
+        let config = context.config();
+        if known.as_ptr() == Arc::as_ptr(&config) {
+            return;
+        }
+        *known = Arc::downgrade(&config);
+        let path = config.path_of(edge.edge().name());
+        if let Some(probes) = &self.probes {
+            probes.lock().set_sparing(path.spares_probes());
+        }
+        if let Some(window) = &self.window {
+            window.set_return_micros(path.return_micros(ETHERNET_PACKET_BYTES));
+        }
+    }
+
+    /// Returns the state of the peer by its answers to probes. `liveness` must not have had this check yet.
+    fn check_probes(&self, liveness: &Liveness, [before, stats]: [&ConnectionStats; 2], now: Time) -> Pulse {
+        let Some(probes) = &self.probes else { return Pulse::Heard };
+        let is_queued = self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);
+        let mut probes = probes.lock();
+        probes.note_lost(stats.path.lost_packets);
+        probes.excuse(if is_queued { liveness.passed_micros(now) } else { liveness.pause_micros(now) });
+        if stats.frame_rx.stream > before.frame_rx.stream {
+            probes.note_data(now);
+        }
+        probes.check(stats.udp_tx.bytes, micros(stats.path.rtt), now)
     }
 
     /// Tells the routes and the operator when the peer falls silent, and when it answers again. This is no part of
@@ -236,6 +276,28 @@ impl Path {
     /// has room. If the queue is full, the probe stays unanswered.
     pub(super) fn answer(&self, id: u64) {
         let _ = self.answers.try_send(id);
+    }
+}
+
+/// Adds the traffic between two checks to the edge's counters, and charges it to the stated rates.
+fn count_traffic(
+    context: &Context,
+    edge: &EdgeStatus,
+    [before, stats]: [&ConnectionStats; 2],
+    remote: SocketAddr,
+    now: Time,
+) {
+    edge.sent_bytes.add(stats.udp_tx.bytes - before.udp_tx.bytes);
+    edge.received_bytes.add(stats.udp_rx.bytes - before.udp_rx.bytes);
+    let header_bytes = if remote.ip().to_canonical().is_ipv4() { IPV4_HEADERS_BYTES } else { IPV6_HEADERS_BYTES };
+    let on_wire = |udp: UdpStats| udp.bytes + udp.datagrams * header_bytes;
+    let report = WireReport {
+        sent_bytes: on_wire(stats.udp_tx) - on_wire(before.udp_tx),
+        received_bytes: on_wire(stats.udp_rx) - on_wire(before.udp_rx),
+        rtt_micros: micros(stats.path.rtt),
+    };
+    if let Some(link) = context.shared.link(edge.edge().key()) {
+        link.report(report, &context.shared, now);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use glocal_core::limits::{BRIDGE_STREAMS, PATH_PROBE_MS};
 use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
 use glocal_engine::shared::link::{EdgeLanes, Link};
+use glocal_wire::slice::SLICE_HEADER_BYTES;
 
 use super::ended::{Ended, closed};
 use super::path::Path;
@@ -89,7 +90,8 @@ impl From<WriteError> for Ended {
 fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
     let sched = lanes.sched_mut();
     window.set_rate(sched.shaped_rate());
-    sched.set_packet_bytes(window.packet_bytes());
+    // A slice with its header must fit, or each one would need a second, tiny packet.
+    sched.set_packet_bytes(window.packet_data_bytes().saturating_sub(SLICE_HEADER_BYTES));
     let bytes = window.rate().map_or_else(|| window.bytes(), |rate| sched.set_rate(rate));
     bytes.clamp(1, FILL_BYTES)
 }

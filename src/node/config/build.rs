@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use glocal_client::dial::Proxy;
+use glocal_core::access::bundle::LineRate;
 use glocal_core::access::sink::Sink;
 use glocal_core::listener::{Listener, Ports, Transport};
+use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
 use glocal_settings::{Findings, join};
@@ -452,6 +454,7 @@ fn assemble(
         uses_edges_of_bundle: table.given("edges").is_none(),
         unknown_edges: Vec::new(),
         disabled_edges: Vec::new(),
+        line: LineRate::default(),
         fetched_addresses: std::collections::BTreeMap::new(),
         fetched_tunnels: std::collections::BTreeMap::new(),
     })
@@ -485,6 +488,8 @@ fn edge(table: &Table) -> Option<EdgeConfig> {
         tenants: TenantSet::new(table.get("tenants")?),
         mode: if table.get::<&str>("mode")? == "dedicated" { EdgeMode::Dedicated } else { EdgeMode::Shared },
         rate_bits_per_second: table.get("rate"),
+        path: StatedPath::default(),
+        has_own_line: false,
         tenant_rate_bits_per_second: table.get("tenant_rate"),
         metric: table.integer("metric")?,
         lane_bytes_max: table.integer("lane_bytes")?,

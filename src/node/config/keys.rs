@@ -645,8 +645,8 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "queue_bytes",
         Kind::Size { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_BYTES_MAX as u64 },
         Presence::Default("16777216"),
-        "Maximum total size of the edge's lanes, in bytes. The value must be at least `lane_bytes`. At this limit, the \
-         tenant that is furthest above its share loses messages first.",
+        "Total size of the edge's lanes from which [the edge is full](scheduling.md#full-edges), in bytes. The value must \
+         be at least `lane_bytes`. A full edge accepts messages only from tenants that are below their part of this size.",
     ),
     Key::new(
         "certificates",

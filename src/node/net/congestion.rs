@@ -17,6 +17,8 @@ use quinn::congestion::{Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 use tokio::sync::Notify;
 
+use crate::os::random::rand_u64;
+
 /// Time limit for a write that the peer does not read. A correct peer always reads every stream, because its readers wait for
 /// no subscriber.
 const UNREAD: Duration = Duration::from_secs(10);
@@ -56,10 +58,16 @@ struct SharedWindow {
     room: Notify,
     /// Delivery rate in bytes per second; 0 if it is unknown.
     rate: AtomicU64,
-    /// Size of packets in bytes.
-    packet_bytes: AtomicU64,
+    /// Bytes of a stream that fit into one packet.
+    packet_data_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
     configured: AtomicU64,
+    /// Time that acknowledgements may lose on a slow return path, in microseconds.
+    return_micros: AtomicU64,
+    /// True while heavy loss keeps the window below its ordinary size.
+    is_capped: AtomicBool,
+    /// Pause after a full packet, in microseconds; 0 unless the cap is below one packet.
+    pause_micros: AtomicU64,
     /// Largest window in bytes.
     limit_bytes: AtomicU64,
     /// True while the link of the connection's tunnel loses many packets. Unset without a tunnel.
@@ -74,8 +82,11 @@ impl SharedWindow {
             flight: Mutex::new(Flight::new(window)),
             room: Notify::new(),
             rate: AtomicU64::new(0),
-            packet_bytes: AtomicU64::new(window.packet_bytes()),
+            packet_data_bytes: AtomicU64::new(Flight::new(window).data_bytes()),
             configured: AtomicU64::new(0),
+            return_micros: AtomicU64::new(0),
+            is_capped: AtomicBool::new(false),
+            pause_micros: AtomicU64::new(0),
             limit_bytes: AtomicU64::new(SEND_WINDOW_BYTES_BASE),
             tunnel_is_lossy: OnceLock::new(),
             is_idle: AtomicBool::new(true),
@@ -86,7 +97,9 @@ impl SharedWindow {
     /// Adopts the window of the path in use, with the bytes that are in flight on it.
     fn adopt(&self, window: &SendWindow, in_flight_bytes: u64) -> Flight {
         self.rate.store(window.known_rate().unwrap_or(0), Ordering::Relaxed);
-        self.packet_bytes.store(window.packet_bytes(), Ordering::Relaxed);
+        self.packet_data_bytes.store(Flight::new(window).data_bytes(), Ordering::Relaxed);
+        self.is_capped.store(window.is_capped(), Ordering::Relaxed);
+        self.pause_micros.store(window.pause_micros(), Ordering::Relaxed);
         self.change(|flight| flight.on_acknowledged(window, in_flight_bytes))
     }
 
@@ -152,6 +165,7 @@ impl Controller for Measuring {
             };
             let configured = self.shared.configured.load(Ordering::Relaxed);
             self.window.set_rate((configured > 0).then_some(configured));
+            self.window.set_return_micros(self.shared.return_micros.load(Ordering::Relaxed));
             self.window.set_limit(self.shared.limit_bytes.load(Ordering::Relaxed));
             self.window.on_delivered(delivered, Time(micros(now, self.since)));
         }
@@ -225,8 +239,21 @@ impl Window {
             let written = tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut piece)).await;
             written.map_err(|_| WriteError::Unread)??;
             left -= bytes;
+            self.pause_after(bytes).await;
         }
         Ok(())
+    }
+
+    /// Pauses in proportion to the written bytes, if the window is below one packet.
+    async fn pause_after(&self, bytes: usize) {
+        let packet_micros = self.0.pause_micros.load(Ordering::Relaxed);
+        if packet_micros == 0 {
+            return;
+        }
+        let micros = packet_micros * bytes as u64 / self.0.packet_data_bytes.load(Ordering::Relaxed).max(1);
+        // Without jitter, the bridges of one line would meet in its buffer again and again.
+        let jittered = micros * (75 + rand_u64() % 50) / 100;
+        tokio::time::sleep(Duration::from_micros(jittered)).await;
     }
 
     /// Waits for room, and takes at most `bytes` of it.
@@ -248,6 +275,16 @@ impl Window {
     /// Sets the configured rate of the edge in bytes per second.
     pub(crate) fn set_rate(&self, configured: Option<u64>) {
         self.0.configured.store(configured.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// See [`SendWindow::set_return_micros`].
+    pub(crate) fn set_return_micros(&self, micros: u64) {
+        self.0.return_micros.store(micros, Ordering::Relaxed);
+    }
+
+    /// Returns true while heavy loss keeps the window below its ordinary size.
+    pub(crate) fn is_capped(&self) -> bool {
+        self.0.is_capped.load(Ordering::Relaxed)
     }
 
     /// Sets the largest window of this window's connection, in bytes.
@@ -272,9 +309,9 @@ impl Window {
         Some(self.0.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
-    /// Returns the size of packets.
-    pub(crate) fn packet_bytes(&self) -> usize {
-        usize::try_from(self.0.packet_bytes.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
+    /// Returns the bytes of a stream that fit into one packet.
+    pub(crate) fn packet_data_bytes(&self) -> usize {
+        usize::try_from(self.0.packet_data_bytes.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
     /// Marks the connection as idle. Its delivery rate then does not show the capacity of the path.

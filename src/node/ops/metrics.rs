@@ -35,6 +35,7 @@ use crate::streams::Figures;
 
 mod brokers;
 mod grace;
+mod lines;
 mod mqtt;
 mod sites;
 
@@ -118,6 +119,7 @@ impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.node(&mut encoder)?;
         self.edges(&mut encoder)?;
+        lines::encode(&self.context, &mut encoder)?;
         self.streams(&mut encoder)?;
         self.cell(&mut encoder)?;
         self.storage(&mut encoder)?;

@@ -17,6 +17,7 @@ mod edges;
 mod files;
 mod guard;
 mod highlight;
+mod lines;
 mod queues;
 mod sampler;
 mod sessions;

@@ -9,6 +9,7 @@ mod brokers;
 pub(crate) mod copies;
 pub(crate) mod facts;
 mod forwards;
+mod lines;
 pub(crate) mod look;
 mod machine;
 mod mesh;
@@ -70,6 +71,7 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     found.extend(refusals::find(facts));
     found.extend(copies::find(facts));
     found.extend(quarantine::find(facts));
+    found.extend(lines::find(facts));
     found.extend(traffic::find(facts));
     found.extend(publishers::find(facts));
     let (notes, problems): (_, Vec<_>) = order::fair(found).into_iter().partition(|one| one.level == Level::Note);

@@ -2,6 +2,7 @@
 //! one tenant contains no other tenants.
 
 mod edges;
+mod lines;
 mod paths;
 mod routes;
 mod shares;
@@ -15,6 +16,7 @@ use glocal_core::tenant::Tenant;
 use glocal_engine::bridge::handshake::mode;
 
 pub(super) use self::edges::edges;
+pub(super) use self::lines::lines;
 pub(super) use self::routes::routes;
 pub(super) use self::shares::shares;
 pub(super) use self::status::status;

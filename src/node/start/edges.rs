@@ -1,7 +1,10 @@
 //! Completes the configured *edges*, this broker's links to other brokers, from the bundle.
 
+use std::collections::BTreeMap;
+
 use glocal_core::access::bundle::{Bundle, EdgeEntry, EdgeTraffic};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
+use glocal_core::mesh::stated_path::{StatedEnd, StatedPath};
 use glocal_core::name::{Label, NodeId};
 
 use crate::config::{Config, EdgeConfig, EdgeMode, Location, Note, Problem, TenantSet};
@@ -34,12 +37,34 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     config.disabled_edges = omitted.map(|edge| edge_of_bundle(edge.name.clone(), peer(edge))).collect();
 
     let traffic = bundle.edge_traffic();
+    let lines = bundle.lines();
+    let counts = edge_counts(bundle);
+    config.line = lines.rates.get(&own).copied().unwrap_or_default();
     for edge in &mut config.edges {
-        if let Some(planned) = traffic.get(&(edge.name.clone(), own.clone())) {
-            add_planned_traffic(edge, *planned);
-        }
+        let planned = |broker: &NodeId| traffic.get(&(edge.name.clone(), broker.clone())).copied().unwrap_or_default();
+        let [own_traffic, peer_traffic] = [&own, &edge.peer].map(planned);
+        add_planned_traffic(edge, own_traffic);
+        edge.has_own_line = lines.own_edges.contains(&edge.name);
+        let end = |broker: &NodeId, rate_bits_per_s| StatedEnd {
+            rate_bits_per_s,
+            line: lines.of_end(&edge.name, broker),
+            edges: counts.get(broker).copied().unwrap_or(0),
+        };
+        edge.path = StatedPath {
+            own: end(&own, edge.rate_bits_per_second),
+            peer: end(&edge.peer, peer_traffic.rate_bits_per_s),
+        };
     }
     config
+}
+
+/// Returns the number of edges of each broker that has any.
+fn edge_counts(bundle: &Bundle) -> BTreeMap<&NodeId, usize> {
+    let mut counts = BTreeMap::new();
+    for end in bundle.head().edges.iter().flat_map(|edge| [&edge.a, &edge.b]) {
+        *counts.entry(end).or_default() += 1;
+    }
+    counts
 }
 
 fn add_planned_traffic(edge: &mut EdgeConfig, planned: EdgeTraffic) {
@@ -64,6 +89,8 @@ fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
         rate_bits_per_second: None,
         tenant_rate_bits_per_second: None,
         metric: 0,
+        path: StatedPath::default(),
+        has_own_line: false,
         lane_bytes_max: EDGE_LANE_BYTES_MAX,
         queue_bytes_max: EDGE_BYTES_DEFAULT,
         certificates: Vec::new(),
@@ -90,6 +117,14 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
             names(&config.disabled_edges)
         );
         notes.push(note(true, config.edges.first().map_or(0, |edge| edge.line), "edges", message));
+    }
+    for edge in config.edges.iter().filter(|edge| edge.ignores_weights()) {
+        let message = format!(
+            "'{}' is dedicated and has no rate, so the network decides the tenants' shares. Weights need a rate on the \
+             edge, or an uplink_rate",
+            edge.name
+        );
+        notes.push(note(false, edge.line, "edges", message));
     }
     if config.uses_edges_of_bundle && !config.edges.is_empty() {
         let names = names(&config.edges);

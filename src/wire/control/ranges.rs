@@ -121,6 +121,11 @@ fn check_bridge(control: &Control) -> Checked {
         }
         // A digest is either the root alone or complete, because buckets are compared by position.
         Control::LinkDigest(body) => ensure("buckets", body.buckets.is_empty() || body.buckets.len() == BUCKETS),
+        Control::LineRequest(super::LineRequest { lanes }) | Control::LineGrant(super::LineGrant { lanes }) => {
+            at_most("lanes", lanes.len(), glocal_core::limits::LINE_CREDITS_MAX)?;
+            ensure("lanes", lanes.iter().all(|lane| lane.tenant.len() <= LABEL_BYTES_MAX))?;
+            ensure("lanes", lanes.iter().all(|lane| glocal_core::name::Class::from_code(lane.class).is_some()))
+        }
         Control::LinkInventory(body) => at_most("hashes", body.hashes.len(), glocal_core::limits::LINK_INVENTORY_MAX),
         Control::SectionOffer(SectionOffer { digests }) | Control::BundleGet(BundleGet { digests }) => {
             at_most("digests", digests.len(), BUNDLE_DIGESTS_MAX)

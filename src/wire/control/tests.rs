@@ -134,6 +134,9 @@ fn out_of_range() -> Vec<(&'static str, Control)> {
         Goodbye.text = long(513);
         Error.code = long(65);
         Error.text = long(513);
+        LineRequest.lanes = vec![line_credit(1, 0); glocal_core::limits::LINE_CREDITS_MAX + 1];
+        LineGrant.lanes = vec![line_credit(64, 0)];
+        LineGrant.lanes = vec![line_credit(1, 4)];
         BridgeHello.versions = vec![];
         BridgeHello.fabric = long(64);
         BridgeHello.node = long(128);
@@ -216,6 +219,10 @@ fn a_field_out_of_range_is_refused_both_ways() {
 }
 
 /// A new body needs ranges, or an entry here.
+fn line_credit(tenant_bytes: usize, class: u8) -> LineCredit {
+    LineCredit { tenant: long(tenant_bytes), is_granted: false, class, bytes: 1 }
+}
+
 #[test]
 fn only_these_bodies_take_any_value() {
     let checked: Vec<u8> = out_of_range().iter().map(|(_, control)| control.kind()).collect();

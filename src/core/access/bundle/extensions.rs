@@ -72,6 +72,10 @@ pub const EDGE_TRAFFIC: u16 = 15;
 /// each outage at once.
 pub const GRACE_PERIODS: u16 = 20;
 
+/// Type of the extension with the [lines](super::StatedLines) that the tenant's edges share. It is not critical: a broker that does
+/// not know it schedules each edge alone.
+pub const LINES: u16 = 21;
+
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
     OWN_CAS,
@@ -90,6 +94,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     CONFINED_SITES,
     EDGE_TRAFFIC,
     GRACE_PERIODS,
+    LINES,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.

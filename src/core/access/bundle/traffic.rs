@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::lines::lower;
 use super::{Bundle, EDGE_TRAFFIC, Extension, Section};
 use crate::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use crate::name::{Label, NodeId};
@@ -29,7 +30,6 @@ impl EdgeTraffic {
     /// Combines the settings of two sources. The lower rates and the higher metric win.
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
-        let lower = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).min();
         Self {
             rate_bits_per_s: lower(self.rate_bits_per_s, other.rate_bits_per_s),
             tenant_rate_bits_per_s: lower(self.tenant_rate_bits_per_s, other.tenant_rate_bits_per_s),

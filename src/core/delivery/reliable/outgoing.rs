@@ -315,6 +315,15 @@ impl<M: Clone, R> Outgoing<M, R> {
         has_turn
     }
 
+    /// Widens the window of an unresponsive broker, so that it takes a message of `bytes` from `publisher`. When the broker
+    /// responds again, half of the acknowledged bytes go to publishers, and the other half narrows the window again.
+    pub fn overdraw(&mut self, broker: BrokerIndex, publisher: u64, bytes: usize) {
+        if let Some(target) = self.targets.get_mut(&broker) {
+            target.waiters.leave(publisher);
+            target.overdraft = (target.bytes + bytes).saturating_sub(target.window.bytes()).max(target.overdraft);
+        }
+    }
+
     /// Returns the size in bytes of the copies that a broker has not acknowledged, and the age of the oldest in milliseconds.
     #[must_use]
     pub fn lag(&self, broker: BrokerIndex, now: Time) -> (usize, u64) {

@@ -1,8 +1,9 @@
 //! Schedules one tenant's outgoing queues (*lanes*), one for each message class. They share the tenant's bandwidth by deficit round
-//! robin in bytes.
+//! robin in bytes, see [`ClassRound`].
 
 use bytes::Bytes;
 
+use super::class_round::ClassRound;
 use super::lane::{Cut, Lane, Lost};
 use super::{Backlog, DropReason, Drops, Pushed, QueuedFrame};
 use crate::access::bundle::EdgeTerms;
@@ -10,6 +11,9 @@ use crate::keys::TenantKey;
 use crate::limits::{PACKET_BYTES_DEFAULT, QUEUED_FRAME_OVERHEAD_BYTES};
 use crate::name::Class;
 use crate::time::Time;
+
+/// Longest turn of a class while another one waits, in packets. A session's write can be far longer.
+const QUANTUM_PACKETS_MAX: usize = 4;
 
 /// Limits and weights of class lanes, indexed by class.
 #[derive(Clone, Debug)]
@@ -19,7 +23,7 @@ pub struct ClassConfig {
     pub lane_bytes_max: [usize; 4],
     /// Weights; zero counts as one.
     pub weights: [u32; 4],
-    /// Unit of a quantum and least size of a slice, at least one.
+    /// Least size of a slice, at least one.
     pub packet_bytes: usize,
     /// True if another lane may continue in the middle of a frame. False for a byte stream without slices.
     pub split_frames: bool,
@@ -41,11 +45,6 @@ impl ClassConfig {
     pub(super) fn lane_max(&self, class: Class) -> usize {
         *class.of(&self.lane_bytes_max)
     }
-}
-
-/// Returns weight times one packet, in bytes of credit.
-pub(super) fn quantum(weight: u32, packet_bytes: usize) -> i64 {
-    i64::from(weight.max(1)).saturating_mul(i64::try_from(packet_bytes.max(1)).unwrap_or(i64::MAX).min(1 << 24))
 }
 
 /// Shortage outside of a lane that affects a push.
@@ -72,12 +71,13 @@ pub(super) struct ClassSlice {
 #[derive(Debug, Default)]
 pub(super) struct ClassQueue {
     lanes: [Lane; 4],
-    credits: [i64; 4],
-    ring: Ring,
+    round: ClassRound,
     /// The tenant's own weights, if it has any.
     weights: Option<[u32; 4]>,
-    /// True for each class that takes no turns now.
+    /// True for each class that is above its cap.
     resting: [bool; 4],
+    /// Bytes that each class may send, if the lanes need the credit of a line.
+    credits: Option<[usize; 4]>,
 }
 
 impl ClassQueue {
@@ -85,33 +85,46 @@ impl ClassQueue {
         self.lanes.iter().all(Lane::is_empty)
     }
 
-    /// Sets the tenant's own weights, or the common ones for `None`. Each class applies its own at its next turn.
-    pub(super) const fn set_weights(&mut self, weights: Option<[u32; 4]>) {
-        self.weights = weights;
+    /// Sets the tenant's own weights, or the common ones for `None`. They apply from the next round on.
+    pub(super) fn set_weights(&mut self, weights: Option<[u32; 4]>) {
+        if self.weights != weights {
+            self.weights = weights;
+            self.round.forgive_debts();
+        }
     }
 
-    /// Sets the classes that take no turns. Their frames stay queued, and they neither earn nor lose credit.
-    pub(super) fn set_resting(&mut self, resting: [bool; 4]) {
+    /// Sets the classes that take no turns because they are above their caps. Their frames stay queued.
+    pub(super) const fn set_resting(&mut self, resting: [bool; 4]) {
         self.resting = resting;
     }
 
-    /// Returns true if a class has frames but takes no turns.
+    /// Returns true if a class has frames but is above its cap.
     pub(super) fn rests(&self, class: Class) -> bool {
         *class.of(&self.resting) && !self.lane(class).is_empty()
     }
 
-    /// Returns true if a class has frames and takes turns.
-    fn is_ready(&self, class: Class) -> bool {
-        !class.of(&self.resting) && !self.lane(class).is_empty()
+    /// Sets the bytes that each class may send, or `None` for no limit.
+    pub(super) const fn set_credits(&mut self, credits: Option<[usize; 4]>) {
+        self.credits = credits;
     }
 
-    fn quantum(&self, config: &ClassConfig, class: Class) -> i64 {
-        quantum(*class.of(self.weights.as_ref().unwrap_or(&config.weights)), config.packet_bytes)
+    /// Returns true if a class has frames, and the credit to send some of them.
+    pub(super) fn can_send(&self, class: Class) -> bool {
+        !self.lane(class).is_empty() && self.credit(class) > 0
+    }
+
+    fn credit(&self, class: Class) -> usize {
+        self.credits.map_or(usize::MAX, |credits| *class.of(&credits))
     }
 
     /// Returns the bytes that remain of partly sent frames.
     pub(super) fn unfinished_bytes(&self) -> usize {
         self.lanes.iter().map(Lane::unfinished_bytes).sum()
+    }
+
+    /// Returns the bytes that are sent of partly sent frames.
+    pub(super) fn begun_bytes(&self) -> usize {
+        self.lanes.iter().map(Lane::begun_bytes).sum()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -165,10 +178,7 @@ impl ClassQueue {
         }
         frame.queued = now;
         self.lane_mut(class).push(frame);
-        if !self.ring.contains(class) {
-            self.ring.push_back(class);
-            *self.credit_mut(class) = self.quantum(config, class);
-        }
+        self.round.add(class);
         lost.pushed()
     }
 
@@ -221,25 +231,8 @@ impl ClassQueue {
     /// Drops the oldest frame of `class` that is neither pinned nor partly sent.
     fn drop_oldest(&mut self, class: Class) -> Option<Lost> {
         let lost = self.lane_mut(class).drop_oldest()?;
-        if self.is_empty() {
-            self.ring = Ring::default();
-        } else if self.lane(class).is_empty() && self.credit(class) > 0 {
-            self.ring.remove(class);
-        }
+        self.end_round_if_empty();
         Some(lost)
-    }
-
-    /// Drops one frame to make room for another tenant: from the longer of the lossy lanes, else of the reliable ones.
-    pub(super) fn drop_for_other_tenant(&mut self) -> Option<(Class, Lost)> {
-        for [first, second] in [[Class::Live, Class::Tele], [Class::Bulk, Class::Ctrl]] {
-            let swap = self.lane(first).bytes() < self.lane(second).bytes();
-            for class in if swap { [second, first] } else { [first, second] } {
-                if let Some(lost) = self.drop_oldest(class) {
-                    return Some((class, lost));
-                }
-            }
-        }
-        None
     }
 
     /// Moves the next slice, of one lane and at most `max_bytes`, to the end of `out`. Adds expired frames to `drops`.
@@ -253,24 +246,24 @@ impl ClassQueue {
         out: &mut Vec<Bytes>,
         drops: &mut Drops,
     ) -> Option<ClassSlice> {
-        while max_bytes > 0 && Class::ALL.iter().any(|class| self.is_ready(*class)) {
-            let class = self.next_class(config)?;
-            let alone = self.is_alone();
-            let budget = if alone { max_bytes } else { self.budget(config, class).min(max_bytes) };
+        if max_bytes == 0 {
+            return None;
+        }
+        loop {
+            let (class, budget) = self.next_class(config, max_bytes)?;
             let cut = Cut { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
             let lane = self.lane_mut(class);
             let mut aged = Lost::default();
             let begins_frame = !lane.is_mid_frame();
             let (bytes, contents) = lane.take(cut, class == Class::Live, now, out, &mut aged);
             let ends_frame = !lane.is_mid_frame();
-            let emptied = lane.is_empty();
             drops.add(tenant, class, DropReason::Aged, aged);
-            self.spend(class, bytes, emptied);
+            self.round.charge(class, bytes);
+            self.end_round_if_empty();
             if bytes > 0 {
                 return Some(ClassSlice { class, bytes, contents, begins_frame, ends_frame });
             }
         }
-        None
     }
 
     /// Removes the first frame of a lane, out of turn. Adds expired frames to `drops`.
@@ -278,25 +271,8 @@ impl ClassQueue {
         let mut aged = Lost::default();
         let frame = self.lane_mut(class).pop(class == Class::Live, now, &mut aged);
         drops.add(None, class, DropReason::Aged, aged);
-        if self.is_empty() {
-            self.ring = Ring::default();
-        }
+        self.end_round_if_empty();
         frame
-    }
-
-    /// Charges a slice. Unused credit ends with the backlog. A lane in debt keeps its place in the ring until later
-    /// rounds have paid the debt. Otherwise it could get any share by sending one large frame at a time.
-    fn spend(&mut self, class: Class, bytes: usize, emptied: bool) {
-        let spent = i64::try_from(bytes).unwrap_or(i64::MAX);
-        let credit = self.credit(class).saturating_sub(spent);
-        // A lane that is alone has no debt: the next lane to get a frame is served at once anyway.
-        let others = self.ring.iter().filter(|other| *other != class && !self.rests(*other)).count();
-        *self.credit_mut(class) = if others == 0 { 0 } else { credit };
-        if self.is_empty() {
-            self.ring = Ring::default();
-        } else if emptied && credit > 0 {
-            self.ring.remove(class);
-        }
     }
 
     /// Drops all frames, including partly sent ones, and reports them as `Gone`.
@@ -305,7 +281,7 @@ impl ClassQueue {
             let lost = self.lane_mut(class).clear();
             drops.add(tenant, class, DropReason::Gone, lost);
         }
-        self.ring = Ring::default();
+        self.round.clear();
     }
 
     pub(super) fn lane(&self, class: Class) -> &Lane {
@@ -316,117 +292,26 @@ impl ClassQueue {
         class.of_mut(&mut self.lanes)
     }
 
-    const fn credit_mut(&mut self, class: Class) -> &mut i64 {
-        class.of_mut(&mut self.credits)
-    }
-
-    fn credit(&self, class: Class) -> i64 {
-        *class.of(&self.credits)
-    }
-
-    fn is_alone(&self) -> bool {
-        Class::ALL.iter().filter(|class| self.is_ready(**class)).count() == 1
-    }
-
-    /// Returns the class that has its turn. If frames must not be split, this is one with a partly sent frame.
-    /// Otherwise it is the first one with credit.
-    fn next_class(&mut self, config: &ClassConfig) -> Option<Class> {
+    /// Returns the class that has its turn, and the size of its slice. If frames must not be split, a class with a
+    /// partly sent frame continues.
+    fn next_class(&mut self, config: &ClassConfig, max_bytes: usize) -> Option<(Class, usize)> {
         if !config.split_frames
-            && let Some(class) = self.ring.iter().find(|class| self.lane(*class).is_mid_frame())
+            && let Some(class) = Class::ALL.into_iter().find(|class| self.lane(*class).is_mid_frame())
         {
-            return Some(class);
+            return Some((class, config.packet_bytes.clamp(1, max_bytes)));
         }
-        self.skip_empty_rounds(config);
-        // After that, some class has credit after at most one pass.
-        for _ in 0..3 * Class::ALL.len() {
-            let class = self.ring.front()?;
-            match (self.credit(class) > 0, self.lane(class).is_empty()) {
-                _ if self.rests(class) => self.ring.rotate(),
-                (true, true) => self.ring.remove(class),
-                (true, false) => return Some(class),
-                (false, _) => {
-                    *self.credit_mut(class) += self.quantum(config, class);
-                    self.ring.rotate();
-                }
-            }
-        }
-        self.ring.iter().find(|class| self.is_ready(*class))
+        let weights = self.weights.unwrap_or(config.weights);
+        let is_ready = Class::ALL.map(|class| self.can_send(class) && !class.of(&self.resting));
+        let quantum = max_bytes.min(QUANTUM_PACKETS_MAX * config.packet_bytes);
+        let turn = self.round.next(quantum, |class| class.of(&is_ready).then_some(*class.of(&weights)))?;
+        // At least one packet is taken. The part above the credit becomes a debt.
+        let budget = turn.bytes.max(config.packet_bytes).min(max_bytes);
+        Some((turn.key, budget.min(self.credit(turn.key))))
     }
 
-    /// Skips the rounds in which no class would have credit, and grants their quanta at once. There are many of them
-    /// after a frame far larger than a quantum.
-    fn skip_empty_rounds(&mut self, config: &ClassConfig) {
-        let ring = self.ring;
-        let rounds = ring
-            .iter()
-            .filter(|class| self.is_ready(*class))
-            .map(|class| rounds_to_credit(self.credit(class), self.quantum(config, class)))
-            .min();
-        let skipped = rounds.unwrap_or(0).saturating_sub(1);
-        if skipped > 0 {
-            for class in ring.iter() {
-                let quantum = if self.rests(class) { 0 } else { self.quantum(config, class) };
-                *self.credit_mut(class) = self.credit(class).saturating_add(quantum.saturating_mul(skipped));
-            }
-        }
-    }
-
-    fn budget(&self, config: &ClassConfig, class: Class) -> usize {
-        usize::try_from(self.credit(class)).unwrap_or(0).max(config.packet_bytes.max(1))
-    }
-}
-
-/// Returns the number of quanta until the credit is positive; zero if it is.
-const fn rounds_to_credit(credit: i64, quantum: i64) -> i64 {
-    if credit > 0 { 0 } else { credit.saturating_neg() / quantum + 1 }
-}
-
-/// Classes with a backlog or a debt, in the order of their turns.
-#[derive(Clone, Copy, Debug)]
-struct Ring {
-    turns: [Class; 4],
-    len: usize,
-}
-
-impl Default for Ring {
-    fn default() -> Self {
-        Self { turns: Class::ALL, len: 0 }
-    }
-}
-
-impl Ring {
-    fn iter(&self) -> impl Iterator<Item = Class> {
-        self.turns.into_iter().take(self.len)
-    }
-
-    fn front(&self) -> Option<Class> {
-        self.iter().next()
-    }
-
-    fn contains(&self, class: Class) -> bool {
-        self.iter().any(|other| other == class)
-    }
-
-    fn push_back(&mut self, class: Class) {
-        if let Some(turn) = self.turns.get_mut(self.len) {
-            *turn = class;
-            self.len += 1;
-        }
-    }
-
-    fn rotate(&mut self) {
-        if let Some(turns) = self.turns.get_mut(..self.len)
-            && !turns.is_empty()
-        {
-            turns.rotate_left(1);
-        }
-    }
-
-    fn remove(&mut self, class: Class) {
-        let before = *self;
-        self.len = 0;
-        for other in before.iter().filter(|other| *other != class) {
-            self.push_back(other);
+    fn end_round_if_empty(&mut self) {
+        if self.is_empty() {
+            self.round.clear();
         }
     }
 }

@@ -64,13 +64,19 @@ impl Flight {
     /// Returns the number of bytes that may be written now. They fill whole packets.
     #[must_use]
     pub fn room(&self) -> u64 {
-        let data_bytes = self.packet_bytes.saturating_sub(QUIC_OVERHEAD_BYTES).max(1);
+        let data_bytes = self.data_bytes();
         let free_packets = self.window_bytes.saturating_sub(self.in_flight_bytes) / self.packet_bytes;
         let in_window = (free_packets * data_bytes).saturating_sub(self.written_bytes);
         // After an idle time, one tenant could otherwise take the whole window at once, and the others would wait for a round trip.
         let unsent_max = (UNSENT_PACKETS * self.packet_bytes).max(self.bytes_of_unsent_micros());
         let unsent_packets = unsent_max.saturating_sub(self.unsent_bytes) / data_bytes;
         in_window.min(unsent_packets * data_bytes)
+    }
+
+    /// Returns the bytes of a stream that fit into one packet.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.packet_bytes.saturating_sub(QUIC_OVERHEAD_BYTES).max(1)
     }
 
     /// Returns the congestion window of QUIC itself, from which it derives its pacing. It is larger than the send window,

@@ -1,25 +1,13 @@
 //! Shares a connection between brokers (an *edge*) by hierarchical deficit-weighted round robin: first among tenants by weight,
 //! then among each tenant's message classes.
 //!
-//! As in DRR++ and fq_codel (RFC 8290), a newly backlogged tenant is served first, for one quantum, and then joins the
-//! tail of the round. Two rules are stricter here:
-//! - A tenant whose queue has emptied keeps its place in the round until its next turn. So small bursts never earn a
-//!   second quantum in one round. Unused credit is lost at once. A debt (less than a packet) is cancelled with the
-//!   place.
-//! - A quantum is spent to the byte, because slices may end inside frames. So shares do not depend on frame sizes.
+//! [`Round`] orders the tenants. The heaviest backlogged tenant sends one slice in each round, and the others their
+//! proportions of it. Slices may end inside frames, so shares do not depend on frame sizes.
 //!
-//! Granted messages of a tenant ([`TenantKey::granted`]) are queued like those of one more tenant, whose quantum is a tenth
-//! of the tenant's own. This is less than a packet, so the queue pays for each packet with its next quanta. It keeps its
-//! place until the debt is paid, even if it is empty. They use the weight, the memory and the caps of the tenant.
+//! Granted messages of a tenant ([`TenantKey::granted`]) are queued like those of one more tenant, with a tenth of the
+//! tenant's weight. They use the memory and the caps of the tenant.
 //!
-//! Cost: taking a slice visits one tenant, and removes the places of emptied tenants before it. For a packet of granted
-//! messages there are ten visits. All places are removed when the last byte is sent.
-//!
-//! The limit for all lanes together is shared by weight, too, among the tenants with a place. If a new frame exceeds
-//! the limit, the part of its tenant decides:
-//! - If the tenant is above its part, `live` drops its own oldest frames, and the other classes refuse the new frame.
-//! - Otherwise, frames of the tenant with the longest queue for its weight (within a factor of two) are dropped, lossy
-//!   classes first, but never a partly sent frame. The new frame is refused only if none of them may be dropped.
+//! A queued frame is never dropped for another tenant. [`admission`] decides which new frames enter a full edge.
 //!
 //! Tenants may have their own connections ([`Hdwrr::gate`]). While such a connection is missing or busy, its tenant is
 //! held: its frames stay queued and count against every limit, but it takes no turns and delays no other tenant.
@@ -27,22 +15,29 @@
 //! A tenant above a cap ([`Hdwrr::set_terms`]) rests in the same way until the cap has tokens. If only one class is
 //! above its cap, the other classes continue. Caps are checked when the tenant has its turn, not when a frame is
 //! queued. So the drainer always knows when to return ([`Hdwrr::wakes_at`]).
+//!
+//! If the edge passes a line ([`Hdwrr::set_credit_window`]), a lane without credit waits in the same way for a grant.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
+use smallvec::SmallVec;
 
 use super::backpressure::Backpressure;
-use super::classes::{ClassConfig, ClassQueue, Pressure, quantum};
-use super::lane::Lost;
+use super::classes::{ClassConfig, ClassQueue, ClassSlice};
+use super::credit::Credits;
+use super::lane::Contents;
+use super::line::LaneCredit;
 use super::pace::Pace;
-use super::{CumulativeAck, DropReason, Drops, Pushed, QueuedFrame};
+use super::round::{Credit, Round};
+use super::shaper::Shaper;
+use super::{CumulativeAck, Drops};
 use crate::keys::TenantKey;
 use crate::limits::{
-    EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX, GRANTED_SHARE_DIVISOR, LABEL_BYTES_MAX, SLICE_BYTES_MAX, SPARE_LANES_MAX,
-    TENANT_WEIGHT_MAX,
+    EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX, GRANTED_SHARE_DIVISOR, LABEL_BYTES_MAX, PACKET_OVERHEAD_BYTES,
+    SLICE_BYTES_MAX, SPARE_LANES_MAX, TENANT_WEIGHT_MAX,
 };
 use crate::name::Class;
 use crate::queue::inbox::Lanes;
@@ -50,6 +45,8 @@ use crate::quota::memory::Pool;
 use crate::quota::rate::TokenBucket;
 use crate::time::Time;
 
+mod admission;
+mod lines;
 mod memory;
 mod reports;
 mod sums;
@@ -67,11 +64,11 @@ const SLICES_PER_SECOND: u64 = 2000;
 /// Limits and units of one edge's scheduler.
 #[derive(Clone, Debug)]
 pub struct HdwrrConfig {
-    /// Limits and weights of every tenant's lanes, and the packet size as the unit of quanta and slices.
+    /// Limits and weights of every tenant's lanes, and the packet size as the least slice.
     pub classes: ClassConfig,
     /// Largest slice. The scheduler uses at least one packet.
     pub slice_bytes_max: usize,
-    /// Limit for all lanes together, counted like the lane limits.
+    /// Size of all lanes together from which the edge is full, counted like the lane limits.
     pub held_bytes_max: usize,
 }
 
@@ -107,17 +104,15 @@ pub struct Slice {
 pub struct Hdwrr {
     config: HdwrrConfig,
     flows: HashMap<TenantKey, Box<Flow>>,
-    /// Newly backlogged tenants that have not had a turn yet, oldest first.
-    new: VecDeque<TenantKey>,
-    /// Tenants in the current round.
-    old: VecDeque<TenantKey>,
+    round: Round<TenantKey>,
     /// Weights other than one.
     weights: HashMap<TenantKey, u32>,
     /// Caps and class weights of tenants, unless they are the default ones.
     paces: HashMap<TenantKey, Box<Pace>>,
     /// Tenants that rest because they are above a cap, by the end of their rest.
     resting: BTreeSet<(Time, TenantKey)>,
-    shaper: Option<TokenBucket>,
+    shaper: Option<Shaper>,
+    credits: Credits,
     /// Pool to which queued bytes are charged, if any.
     pool: Option<Arc<Pool>>,
     /// True if the last push dropped or refused a frame for lack of memory.
@@ -131,17 +126,19 @@ pub struct Hdwrr {
     part_sum: u64,
 }
 
-/// Queues of one tenant. It has a place in `new` or `old`, unless `is_off` is true.
+/// Queues of one tenant. It has a place in the round, unless `is_off` is true.
 #[derive(Debug, Default)]
 struct Flow {
     lanes: ClassQueue,
-    credit: i64,
-    /// Part of each round: the weight times [`GRANTED_SHARE_DIVISOR`], or the weight for granted messages.
+    /// Weight in the round, see [`part_of`].
     part: u32,
-    rank: u8,
     /// Queued bytes at the last update.
     bytes: usize,
     held: usize,
+    /// Sent bytes of unfinished frames at the last update.
+    begun: usize,
+    /// True if no lane with frames has the credit of a line.
+    lacks_credit: bool,
     /// True if the tenant's own connection is missing or busy.
     is_held: bool,
     /// End of the rest, if the tenant is above a cap. It is also in `resting` then.
@@ -160,12 +157,7 @@ impl Flow {
     }
 
     const fn takes_turns(&self) -> bool {
-        !self.is_held && self.rests.is_none()
-    }
-
-    /// Returns the credit in bytes that the queue gets in each round.
-    fn quantum(&self, packet_bytes: usize) -> i64 {
-        (quantum(self.part, packet_bytes) / i64::from(GRANTED_SHARE_DIVISOR)).max(1)
+        !self.is_held && self.rests.is_none() && !self.lacks_credit
     }
 }
 
@@ -176,78 +168,12 @@ impl Hdwrr {
         Self { config, ..Self::default() }
     }
 
-    /// Queues a frame. The result contains drops in its own lane. Drops in other lanes, of any tenant, are added to
-    /// `drops` as `LaneFull`.
-    pub fn push(
-        &mut self,
-        tenant: TenantKey,
-        class: Class,
-        frame: QueuedFrame,
-        now: Time,
-        drops: &mut Drops,
-    ) -> Pushed {
-        if frame.is_empty() {
-            return Pushed::Queued;
-        }
-        self.is_short = false;
-        let mut is_known = false;
-        if let Some(flow) = self.flows.get_mut(&tenant) {
-            is_known = true;
-            if flow.is_short_of(&frame, tenant, self.pool.as_ref()) {
-                self.is_short = true;
-                let pushed = flow.lanes.push_in_place(&self.config.classes, class, frame, now);
-                self.sums.update(tenant, flow, self.pool.as_ref());
-                return pushed;
-            }
-        }
-
-        // A tenant within its part takes room from the longest queues. One above it can only displace its own frames.
-        let mut excess = self.excess(frame.held());
-        let mut own = Lost::default();
-        if excess > 0 && !self.is_above_part(tenant, frame.held()) {
-            own = self.make_room(frame.held(), tenant, class, drops);
-            if self.excess(frame.held()) > 0 {
-                drops.add(Some(tenant), class, DropReason::LaneFull, own);
-                // The other lanes of the tenant may be empty now.
-                self.look_after(tenant);
-                return Pushed::DroppedNewest;
-            }
-            excess = 0;
-        }
-        if !is_known {
-            if excess > 0 {
-                // The tenant has no frames that could give way.
-                return Pushed::DroppedNewest;
-            }
-            self.admit(tenant);
-        }
-
-        let Some(flow) = self.flows.get_mut(&tenant) else { return Pushed::DroppedNewest };
-        let pressure = Pressure { excess, is_short: self.sums.held > self.config.held_bytes_max / 2 };
-        if class == Class::Live {
-            let before = flow.lanes.lane(class).held();
-            let max = self.config.classes.lane_max(class);
-            flow.backpressure.pushed(before, frame.held(), max, now);
-        }
-        let pushed = flow.lanes.push(&self.config.classes, class, frame, pressure, now);
-        let rests = flow.rests.is_some();
-        self.sums.update(tenant, flow, self.pool.as_ref());
-        if rests {
-            self.end_early_rest(tenant, now);
-        }
-        if pushed == Pushed::Queued {
-            return own.pushed();
-        }
-        drops.add(Some(tenant), class, DropReason::LaneFull, own);
-        pushed
-    }
-
     /// Declares the urgent frame that was just queued in a tenant's `ctrl` lane to be `ack`. Of two such frames for one flow, only the
     /// newer one is sent.
     pub fn merge_last(&mut self, tenant: TenantKey, ack: CumulativeAck) {
         if let Some(flow) = self.flows.get_mut(&tenant) {
             flow.lanes.lane_mut(Class::Ctrl).merge_last(ack);
-            self.sums.update(tenant, flow, self.pool.as_ref());
+            self.update(tenant);
         }
     }
 
@@ -256,103 +182,112 @@ impl Hdwrr {
     /// [`Self::wakes_at`]).
     pub fn next_slice(&mut self, now: Time, out: &mut Vec<Bytes>, drops: &mut Drops) -> Option<Slice> {
         self.wake(now);
-        if self.shaper.as_mut().is_some_and(|bucket| bucket.wait_micros(1, now) > 0) {
+        if self.shaper.as_mut().is_some_and(|shaper| shaper.wait_micros(1, now) > 0) {
             return None;
         }
         let packet_bytes = self.config.classes.packet_bytes.max(1);
         let slice_bytes_max = self.config.slice_bytes_max.max(packet_bytes);
-        loop {
-            let tenant = self.new.front().or_else(|| self.old.front()).copied()?;
-            let Some(flow) = self.flows.get_mut(&tenant).filter(|flow| !flow.lanes.is_empty()) else {
-                self.pass(tenant);
-                continue;
-            };
-            if !flow.takes_turns() {
-                flow.is_off = true;
-                self.pop_front();
-                continue;
-            }
-            if flow.is_capped
-                && let Some(until) = self.paces.get(&tenant).and_then(|pace| pace.apply_caps(&mut flow.lanes, now))
-            {
-                self.rest(tenant, until);
-                continue;
-            }
-            let alone = self.sums.active == 1;
-            if flow.credit <= 0 && !alone {
-                self.requeue(tenant);
-                continue;
-            }
-
-            // At least one packet is taken. The part above the credit becomes a debt for the next turn.
-            let credit = usize::try_from(flow.credit).unwrap_or(0).max(packet_bytes);
-            let budget = if alone { slice_bytes_max } else { credit.min(slice_bytes_max) };
-            let slice = flow.lanes.pop_slice(&self.config.classes, budget, Some(tenant), now, out, drops);
-            let spent = slice.map_or(0, |slice| i64::try_from(slice.bytes).unwrap_or(i64::MAX));
-            if slice.is_some_and(|slice| slice.class == Class::Live) {
-                let held = flow.lanes.lane(Class::Live).held();
-                let max = self.config.classes.lane_max(Class::Live);
-                flow.backpressure.read(held, max, now);
-            }
-            if flow.is_capped
-                && let Some(slice) = slice
-            {
-                charge_caps(&mut self.paces, tenant, slice.class, slice.bytes, now);
-            }
-
-            // A tenant that is alone has no debt: a new tenant is served before it anyway.
-            flow.credit = if alone { 0 } else { flow.credit.saturating_sub(spent) };
-            let ends_turn = flow.credit <= 0 || flow.lanes.is_empty();
-            self.sums.update(tenant, flow, self.pool.as_ref());
-            if ends_turn {
-                self.requeue(tenant);
-            }
-            if self.sums.active == 0 {
-                self.forget_all();
-            }
-            // There is no slice if all frames have expired. Then the next tenant is tried.
-            if let Some(slice) = slice {
-                self.charge(slice.bytes, now);
-                return Some(Slice {
-                    tenant,
-                    class: slice.class,
-                    bytes: slice.bytes,
-                    message_bytes: slice.contents.message_bytes,
-                    messages: slice.contents.messages,
-                    begins_frame: slice.begins_frame,
-                });
+        while self.sums.active > 0 {
+            let turn = self.next_tenant(slice_bytes_max)?;
+            // At least one packet is taken. The part above the credit becomes a debt.
+            let budget = turn.bytes.clamp(packet_bytes, slice_bytes_max);
+            if let Some(slice) = self.take_slice(turn.key, budget, now, out, drops) {
+                return Some(slice);
             }
         }
+        None
+    }
+
+    /// Returns the tenant whose turn it is.
+    fn next_tenant(&mut self, quantum: usize) -> Option<Credit<TenantKey>> {
+        let weight_of = |tenant| self.flows.get(&tenant).filter(|flow| flow.is_active()).map(|flow| flow.part);
+        let mut left = SmallVec::<[TenantKey; 4]>::new();
+        let turn = self.round.next(quantum, weight_of, |tenant| left.push(tenant));
+        for tenant in left {
+            self.lose_place(tenant);
+        }
+        turn
+    }
+
+    /// Takes a slice of at most `budget` bytes from a tenant. Returns `None` if the tenant is above a cap, or if all
+    /// frames that it may send have expired.
+    fn take_slice(
+        &mut self,
+        tenant: TenantKey,
+        budget: usize,
+        now: Time,
+        out: &mut Vec<Bytes>,
+        drops: &mut Drops,
+    ) -> Option<Slice> {
+        let flow = self.flows.get_mut(&tenant)?;
+        if flow.is_capped
+            && let Some(until) = self.paces.get(&tenant).and_then(|pace| pace.apply_caps(&mut flow.lanes, now))
+        {
+            self.rest(tenant, until);
+            return None;
+        }
+        let Some(slice) = flow.lanes.pop_slice(&self.config.classes, budget, Some(tenant), now, out, drops) else {
+            self.update(tenant);
+            return None;
+        };
+        let ClassSlice { class, bytes, contents, begins_frame, .. } = slice;
+        if class == Class::Live {
+            flow.backpressure.read(flow.lanes.lane(class).held(), self.config.classes.lane_max(class), now);
+        }
+        if flow.is_capped {
+            charge_caps(&mut self.paces, tenant, class, bytes, now);
+        }
+        if self.credits.are_needed() {
+            self.credits.spend(LaneCredit { tenant, class, bytes });
+        }
+        // On a shaped edge, a tenant of tiny frames would otherwise fill several times its share with packet headers.
+        let headers = if self.shaper.is_some() { self.header_bytes(bytes) } else { 0 };
+        self.round.charge(tenant, bytes + headers);
+        self.charge(bytes, now);
+        self.update(tenant);
+        let Contents { messages, message_bytes, .. } = contents;
+        Some(Slice { tenant, class, bytes, message_bytes, messages, begins_frame })
     }
 
     /// Returns the time at which a shaped edge may send the bytes of half a millisecond, since a wake-up for each
     /// packet would cost too much. Returns `None` if it may send now or has nothing to send.
     pub fn ready_at(&mut self, now: Time) -> Option<Time> {
-        let bucket = self.shaper.as_mut().filter(|_| self.sums.active > 0)?;
-        let turn = (bucket.rate() / SLICES_PER_SECOND).max(1);
-        (bucket.wait_micros(1, now) > 0).then(|| now.plus_micros(bucket.wait_micros(turn, now)))
+        if self.sums.active == 0 {
+            return None;
+        }
+        let shaper = self.shaper.as_mut()?;
+        let turn = (shaper.rate() / SLICES_PER_SECOND).max(1);
+        (shaper.wait_micros(1, now) > 0).then(|| now.plus_micros(shaper.wait_micros(turn, now)))
     }
 
     /// Charges bytes that were sent outside of the lanes (control, headers) to the shaped rate.
     pub fn charge(&mut self, bytes: usize, now: Time) {
-        if let Some(bucket) = &mut self.shaper {
-            bucket.charge(bytes as u64, now);
+        if let Some(shaper) = &mut self.shaper {
+            shaper.charge(bytes, now);
+        }
+    }
+
+    /// Notes the bytes that a connection of the edge has sent since its last report, with all headers. Those that were
+    /// never charged, such as QUIC's acknowledgements, count against the shaped rate too.
+    pub fn report(&mut self, wire_bytes: u64, now: Time) {
+        if let Some(shaper) = &mut self.shaper {
+            shaper.report(wire_bytes, now);
         }
     }
 
     /// Shapes the edge to the rate of a byte bucket, or ends the shaping.
-    pub fn set_shaper(&mut self, shaper: Option<TokenBucket>) {
-        self.shaper = shaper;
+    pub fn set_shaper(&mut self, bucket: Option<TokenBucket>) {
+        self.shaper = bucket.map(Shaper::new);
     }
 
     /// Returns the rate to which the edge is shaped, in bytes per second.
     pub fn shaped_rate(&self) -> Option<u64> {
-        self.shaper.as_ref().map(TokenBucket::rate)
+        self.shaper.as_ref().map(Shaper::rate)
     }
 
-    /// Returns the packet size, the unit of quanta, in bytes.
-    pub const fn packet_bytes(&self) -> usize {
-        self.config.classes.packet_bytes
+    /// Returns the size of the packet headers for `bytes` of frames.
+    pub fn header_bytes(&self, bytes: usize) -> usize {
+        bytes.div_ceil(self.config.classes.packet_bytes.max(1)) * PACKET_OVERHEAD_BYTES
     }
 
     /// Adapts the size of slices to the rate of the edge: half a millisecond, at least a packet, at most the limit of
@@ -369,25 +304,28 @@ impl Hdwrr {
         self.config.held_bytes_max = held_bytes_max;
     }
 
-    /// Changes the packet size, the unit of quanta, when the path's datagram size is known.
+    /// Sets the bytes of frames that fit into one packet, when the path's datagram size is known.
     pub fn set_packet_bytes(&mut self, packet_bytes: usize) {
         self.config.classes.packet_bytes = packet_bytes.clamp(1, SLICE_BYTES_DEFAULT);
     }
 
-    /// Changes a tenant's weight from its next turn on. Zero counts as one.
+    /// Changes a tenant's weight from the next round on. Zero counts as one.
     pub fn set_weight(&mut self, tenant: TenantKey, weight: u32) {
         let weight = weight.clamp(1, TENANT_WEIGHT_MAX);
+        if weight == self.weight(tenant) {
+            return;
+        }
         if weight == 1 {
             self.weights.remove(&tenant);
         } else {
             self.weights.insert(tenant, weight);
         }
+        self.round.forgive_debts();
         for key in tenant.both() {
             let part = self.part(key);
             if let Some(flow) = self.flows.get_mut(&key) {
                 self.part_sum = self.part_sum - u64::from(flow.part) + u64::from(part);
                 flow.part = part;
-                self.update_sums(key);
             }
         }
     }
@@ -396,21 +334,11 @@ impl Hdwrr {
     /// must be reset.
     pub fn purge(&mut self, tenant: TenantKey, drops: &mut Drops) {
         for key in tenant.both() {
+            self.credits.forget(key);
             if let Some(flow) = self.flows.get_mut(&key) {
                 flow.lanes.clear(Some(key), drops);
-                self.update_sums(key);
-                self.look_after(key);
+                self.update(key);
             }
-        }
-    }
-
-    /// Removes the place of a tenant that is empty and takes no turns. If no tenant is active, removes all places.
-    fn look_after(&mut self, tenant: TenantKey) {
-        if self.flows.get(&tenant).is_some_and(|flow| flow.is_off && flow.lanes.is_empty()) {
-            self.remove(tenant);
-        }
-        if self.sums.active == 0 {
-            self.forget_all();
         }
     }
 
@@ -448,42 +376,10 @@ impl Hdwrr {
         self.sums.held
     }
 
-    /// Returns the number of tenants that use memory: those with queued bytes, and those that emptied within the
-    /// current round.
+    /// Returns the number of tenants that use memory: those with queued bytes, and emptied ones that keep their place
+    /// in the round.
     pub fn entries(&self) -> usize {
         self.flows.len()
-    }
-
-    fn excess(&self, held: usize) -> usize {
-        (self.sums.held + held).saturating_sub(self.config.held_bytes_max)
-    }
-
-    /// Returns true if the tenant would exceed its part of the limit with `held` more bytes.
-    fn is_above_part(&self, tenant: TenantKey, held: usize) -> bool {
-        let flow = self.flows.get(&tenant);
-        let part = self.part(tenant);
-        let part_sum = self.part_sum + if flow.is_some() { 0 } else { u64::from(part) };
-        let total = (flow.map_or(0, |flow| flow.held) + held) as u128;
-        total * u128::from(part_sum) > self.config.held_bytes_max as u128 * u128::from(part)
-    }
-
-    /// Drops frames of the longest queues until `held` more bytes fit. Returns the drops in the lane of the new frame
-    /// if it is lossy, and adds all others to `drops`.
-    fn make_room(&mut self, held: usize, own_tenant: TenantKey, own_class: Class, drops: &mut Drops) -> Lost {
-        let mut own_lost = Lost::default();
-        while self.excess(held) > 0
-            && let Some(tenant) = self.sums.longest.top()
-            && let Some(flow) = self.flows.get_mut(&tenant)
-            && let Some((class, lost)) = flow.lanes.drop_for_other_tenant()
-        {
-            if tenant == own_tenant && class == own_class && !class.is_reliable() {
-                own_lost += lost;
-            } else {
-                drops.add(Some(tenant), class, DropReason::LaneFull, lost);
-            }
-            self.update_sums(tenant);
-        }
-        own_lost
     }
 
     /// Returns a tenant's weight, at least one.
@@ -492,56 +388,56 @@ impl Hdwrr {
         self.weights.get(&tenant.own()).copied().unwrap_or(1)
     }
 
-    /// Returns the result for [`Flow::part`].
     fn part(&self, tenant: TenantKey) -> u32 {
-        let weight = self.weight(tenant);
-        if tenant.is_granted() { weight } else { weight * GRANTED_SHARE_DIVISOR }
+        part_of(tenant, self.weight(tenant))
     }
 
-    fn admit(&mut self, tenant: TenantKey) {
+    /// Makes the queues of a tenant that has none, and gives it a place at the front of the round.
+    fn add_flow(&mut self, tenant: TenantKey) {
         let mut flow = self.spare.pop().unwrap_or_default();
         flow.is_held = self.open.as_ref().is_some_and(|open| !open.contains(&tenant.own()));
         flow.is_off = false;
         let pace = self.paces.get(&tenant).map(|pace| pace.terms());
         flow.agree(pace);
         flow.part = self.part(tenant);
-        flow.credit = flow.quantum(self.config.classes.packet_bytes);
         self.part_sum += u64::from(flow.part);
         self.flows.insert(tenant, flow);
-        self.new.push_back(tenant);
+        self.round.join_first(tenant);
     }
 
-    /// Updates totals, the number of active tenants and the rank after a change of a tenant's lanes.
-    fn update_sums(&mut self, tenant: TenantKey) {
-        if let Some(flow) = self.flows.get_mut(&tenant) {
-            self.sums.update(tenant, flow, self.pool.as_ref());
+    /// Updates the totals, the credit and the place of a tenant after a change of its lanes.
+    fn update(&mut self, tenant: TenantKey) {
+        self.change(tenant, |_| ());
+    }
+
+    /// Applies a change to a tenant, and does the same as [`Self::update`].
+    fn change(&mut self, tenant: TenantKey, change: impl FnOnce(&mut Flow)) {
+        let Some(flow) = self.flows.get_mut(&tenant) else { return };
+        let was_active = flow.is_active();
+        change(flow);
+        self.sums.update(tenant, flow, self.pool.as_ref());
+        if self.credits.are_needed() {
+            flow.settle_credit(tenant, &mut self.credits);
+        }
+        self.sums.active = self.sums.active + usize::from(flow.is_active()) - usize::from(was_active);
+
+        if flow.is_off && flow.is_active() {
+            flow.is_off = false;
+            self.round.join_last(tenant);
+        } else if flow.is_off && flow.bytes == 0 {
+            self.remove(tenant);
+        }
+        if self.sums.bytes == 0 {
+            self.forget_all();
         }
     }
 
-    /// Ends the turn of the tenant at the front. It moves to the tail of the round with a new quantum, and unused
-    /// credit is lost.
-    fn requeue(&mut self, tenant: TenantKey) {
-        self.pop_front();
-        if let Some(flow) = self.flows.get_mut(&tenant) {
-            flow.credit = flow.credit.min(0).saturating_add(flow.quantum(self.config.classes.packet_bytes));
-            self.old.push_back(tenant);
+    /// Handles a tenant that has left the round. It keeps its queues if they have frames.
+    fn lose_place(&mut self, tenant: TenantKey) {
+        match self.flows.get_mut(&tenant) {
+            Some(flow) if flow.bytes > 0 => flow.is_off = true,
+            _ => self.remove(tenant),
         }
-    }
-
-    /// Removes the empty tenant at the front from the round, unless it still has to pay for granted messages.
-    fn pass(&mut self, tenant: TenantKey) {
-        let packet_bytes = self.config.classes.packet_bytes;
-        if tenant.is_granted() && self.flows.get(&tenant).is_some_and(|flow| flow.credit < flow.quantum(packet_bytes)) {
-            self.requeue(tenant);
-        } else {
-            self.forget(tenant);
-        }
-    }
-
-    /// Removes the empty tenant at the front from the round.
-    fn forget(&mut self, tenant: TenantKey) {
-        self.pop_front();
-        self.remove(tenant);
     }
 
     fn remove(&mut self, tenant: TenantKey) {
@@ -550,6 +446,7 @@ impl Hdwrr {
                 self.resting.remove(&(until, tenant));
             }
             flow.share = None;
+            flow.waive_credit();
             self.part_sum -= u64::from(flow.part);
             if self.spare.len() < SPARE_LANES_MAX {
                 self.spare.push(flow);
@@ -557,20 +454,14 @@ impl Hdwrr {
         }
     }
 
+    /// Forgets all tenants and their debts, because nothing is queued.
     fn forget_all(&mut self) {
-        while let Some(tenant) = self.new.front().or_else(|| self.old.front()).copied() {
-            match self.flows.get_mut(&tenant).filter(|flow| !flow.lanes.is_empty()) {
-                // Only tenants that take no turns still have frames.
-                Some(flow) => {
-                    flow.is_off = true;
-                    self.pop_front();
-                }
-                None => self.forget(tenant),
-            }
+        let mut left = SmallVec::<[TenantKey; 4]>::new();
+        self.round.clear(SPARE_LANES_MAX, |tenant| left.push(tenant));
+        for tenant in left {
+            self.remove(tenant);
         }
         self.flows.shrink_to(SPARE_LANES_MAX);
-        self.new.shrink_to(SPARE_LANES_MAX);
-        self.old.shrink_to(SPARE_LANES_MAX);
     }
 
     /// Checks the invariants between calls.
@@ -584,20 +475,19 @@ impl Hdwrr {
         assert_eq!(self.sums.bytes, lanes().map(ClassQueue::bytes).sum::<usize>());
         assert_eq!(self.sums.held, lanes().map(ClassQueue::held).sum::<usize>());
         let off = self.flows.values().filter(|flow| flow.is_off).count();
-        assert_eq!(self.flows.len(), self.new.len() + self.old.len() + off);
-        assert!(self.new.iter().chain(&self.old).all(|tenant| self.flows.contains_key(tenant)));
+        assert_eq!(self.flows.len(), self.round.len() + off);
         assert_eq!(self.part_sum, self.flows.values().map(|flow| u64::from(flow.part)).sum::<u64>());
-        assert_eq!(self.sums.longest.len(), self.flows.values().filter(|flow| flow.rank > 0).count());
-        assert!(self.sums.active > 0 || self.flows.values().all(|flow| !flow.takes_turns()));
+        assert_eq!(self.sums.begun, lanes().map(ClassQueue::begun_bytes).sum::<usize>());
+        assert!(self.flows.values().all(|flow| !flow.is_off || (flow.bytes > 0 && !flow.takes_turns())));
+        assert!(self.sums.bytes > 0 || self.flows.is_empty());
         let resting = self.flows.iter().filter_map(|(tenant, flow)| Some((flow.rests?, *tenant)));
         assert_eq!(self.resting, resting.collect());
     }
+}
 
-    fn pop_front(&mut self) {
-        if self.new.pop_front().is_none() {
-            self.old.pop_front();
-        }
-    }
+/// Returns the weight of a tenant's key in a round. Granted messages get a part of the tenant's weight.
+pub(super) const fn part_of(tenant: TenantKey, weight: u32) -> u32 {
+    if tenant.is_granted() { weight } else { weight.saturating_mul(GRANTED_SHARE_DIVISOR) }
 }
 
 /// Charges a slice to the caps of its queue. Granted messages count towards the caps of the whole tenant, too.
@@ -613,8 +503,8 @@ fn charge_caps(paces: &mut HashMap<TenantKey, Box<Pace>>, tenant: TenantKey, cla
 }
 
 impl Lanes for Hdwrr {
-    /// Returns true if no tenant can take a turn now. Frames of held or resting tenants do not count.
+    /// Returns true if the drainer has no work. Frames of tenants that are held, rest or await credit do not count.
     fn is_empty(&self) -> bool {
-        self.sums.active == 0
+        self.sums.active == 0 && !self.credits.has_requests()
     }
 }

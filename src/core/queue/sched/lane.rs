@@ -63,6 +63,8 @@ pub(super) struct Cut {
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     partial: Option<QueuedFrame>,
+    /// Bytes of `partial` that are sent. The receiver holds them until the frame is complete.
+    partial_sent: usize,
     ahead: VecDeque<QueuedFrame>,
     frames: VecDeque<QueuedFrame>,
     /// Made for the first urgent frame or barrier. Only the `ctrl` lanes of edges have any.
@@ -118,6 +120,11 @@ impl Lane {
     /// Returns the bytes that remain of the partly sent frame.
     pub(super) fn unfinished_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, QueuedFrame::len)
+    }
+
+    /// Returns the bytes that are sent of the partly sent frame.
+    pub(super) const fn begun_bytes(&self) -> usize {
+        if self.partial.is_some() { self.partial_sent } else { 0 }
     }
 
     /// Returns the part of [`Self::held`] that cannot be dropped: partly sent and pinned frames.
@@ -202,14 +209,17 @@ impl Lane {
     ) -> (usize, Contents) {
         let mut taken = 0;
         let mut contents = Contents::default();
+        let mut begun = self.begun_bytes();
         while let Some(mut frame) = self.next_frame(taken < cut.begin_below, ages, now, aged) {
             let bytes = frame.split_to(cut.end_at.saturating_sub(taken), out);
             taken += bytes;
             contents.message_bytes += if frame.pinned { 0 } else { bytes };
             if !frame.is_empty() {
                 self.partial = Some(frame);
+                self.partial_sent = begun + bytes;
                 break;
             }
+            begun = 0;
             contents.messages += if frame.pinned { 0 } else { u64::from(frame.frames) };
             if frame.is_counted {
                 contents.counted.add(Volume { messages: frame.frames.into(), bytes: frame.payload_bytes.into() });

@@ -44,7 +44,7 @@ impl Pace {
         let over = |cap: &Option<Cap>| cap.as_ref().map_or(Time(0), |cap| cap.rests_until);
         let of_classes = self.classes.each_ref().map(over);
         lanes.set_resting(of_classes.map(|until| until > now));
-        let soonest = Class::ALL.iter().zip(of_classes).filter(|(class, _)| !lanes.lane(**class).is_empty());
+        let soonest = Class::ALL.iter().zip(of_classes).filter(|(class, _)| lanes.can_send(**class));
         let until = over(&self.all).max(soonest.map(|(_, until)| until).min().unwrap_or_default());
         (until > now).then_some(until)
     }

@@ -5,9 +5,11 @@ mod caps;
 mod gate;
 mod granted;
 mod lanes;
+mod line;
 mod memory;
 mod model;
 mod shares;
+mod weights;
 mod window;
 
 use bytes::Bytes;

@@ -14,6 +14,7 @@
 //!   and the window returns. So the bridge yields to TCP, but does not starve.
 //! - **Losses below a tunnel** show only as [`Stalls`]. TCP then controls congestion alone, and the window only bounds
 //!   the bytes that wait in it.
+//! - **Heavy loss behind a queue** at a small window means that many bridges share the link. A [`Cap`] then applies.
 //! - **Idle time.** A round with idle time says nothing about the path, so it counts only if it is faster than the
 //!   known rate.
 //!
@@ -22,18 +23,21 @@
 //! added to the window: up to [`SEND_BURST_MICROS_MIN`] of the rate, or more if the rate falls otherwise. The full
 //! addition is not the default, because every tenant waits behind the bytes in the window.
 
+use super::shaper::in_micros;
 use crate::limits::{
     SEND_BURST_MICROS_MIN, SEND_WINDOW_BYTES_BASE, SEND_WINDOW_BYTES_INITIAL, SEND_WINDOW_PACKETS_FIRST,
     SEND_WINDOW_PACKETS_MIN,
 };
 use crate::time::Time;
 
+mod cap;
 mod headroom;
 mod least_rtt;
 mod peaks;
 mod round;
 mod stalls;
 
+use cap::Cap;
 use headroom::Headroom;
 use least_rtt::LeastRtt;
 use peaks::{Greatest, NeededBurst};
@@ -83,6 +87,9 @@ pub struct SendWindow {
     round: Option<Round>,
     headroom: Headroom,
     stalls: Stalls,
+    cap: Cap,
+    /// Time that acknowledgements may lose on a much slower return path, in microseconds.
+    return_micros: u64,
     backoff: Option<Backoff>,
     /// Usual delay beyond the least round trip that a smaller window does not shorten, in microseconds.
     foreign_micros: u64,
@@ -130,8 +137,32 @@ impl SendWindow {
         self.packet_bytes = packet_bytes.max(1);
     }
 
+    /// Sets the time that acknowledgements may lose on a much slower return path, in microseconds. It counts as a part
+    /// of the path, so that traffic in the other direction does not look like a queue.
+    pub const fn set_return_micros(&mut self, micros: u64) {
+        self.return_micros = micros;
+    }
+
     /// Returns the number of bytes that may be in flight.
     pub fn window(&self) -> u64 {
+        match self.cap.bytes() {
+            // Half a packet is left for keep-alives and control frames, which would otherwise block the only packet.
+            Some(cap) => cap.max(self.packet_bytes + self.packet_bytes / 2).min(self.uncapped_bytes()),
+            None => self.uncapped_bytes(),
+        }
+    }
+
+    /// Returns true while heavy loss keeps the window below its ordinary size.
+    pub const fn is_capped(&self) -> bool {
+        self.cap.bytes().is_some()
+    }
+
+    /// Returns the time that the writer must pause after a full packet, in microseconds. It is usually zero.
+    pub fn pause_micros(&self) -> u64 {
+        self.cap.pause_micros(self.packet_bytes)
+    }
+
+    fn uncapped_bytes(&self) -> u64 {
         self.bytes.max(self.least_bytes())
     }
 
@@ -156,7 +187,8 @@ impl SendWindow {
     }
 
     /// Notes lost packets.
-    pub const fn on_lost(&mut self, bytes: u64) {
+    pub fn on_lost(&mut self, bytes: u64) {
+        self.cap.on_lost(bytes, self.packet_bytes, self.uncapped_bytes());
         if let Some(round) = &mut self.round {
             round.add_lost(bytes);
         }
@@ -197,6 +229,8 @@ impl SendWindow {
             self.on_round(&round, now);
         }
         self.follow_target(delivered);
+        self.cap.on_round_trip(rtt_micros, now);
+        self.cap.on_acknowledged(delivered.bytes, self.packet_bytes, self.uncapped_bytes());
     }
 
     /// Moves the window towards its target. It at most doubles in a round trip, so that it causes no burst. It at most
@@ -204,8 +238,9 @@ impl SendWindow {
     fn follow_target(&mut self, delivered: Delivered) {
         let is_starting = self.full_rounds < FULL_ROUNDS;
         let is_held = is_starting && (delivered.limited || self.is_long_queue(delivered.rtt_micros));
-        let most = if is_held { self.window() } else { self.window().saturating_add(delivered.bytes) };
-        let least = self.window().saturating_sub(delivered.bytes / 2);
+        let window = self.uncapped_bytes();
+        let most = if is_held { window } else { window.saturating_add(delivered.bytes) };
+        let least = window.saturating_sub(delivered.bytes / 2);
         self.bytes = self.target().clamp(least, most);
     }
 
@@ -337,12 +372,12 @@ impl SendWindow {
 
     /// Returns the round trip without a queue of the sender's own.
     fn path_micros(&self) -> u64 {
-        self.least_rtt_micros().saturating_add(self.foreign_micros)
+        self.least_rtt_micros().saturating_add(self.foreign_micros).saturating_add(self.return_micros)
     }
 
     /// Returns by how much the mean round trip of a round exceeds the least one.
     fn mean_delay_micros(&self, round: &Round) -> u64 {
-        round.mean_rtt_micros().saturating_sub(self.least_rtt_micros())
+        round.mean_rtt_micros().saturating_sub(self.least_rtt_micros()).saturating_sub(self.return_micros)
     }
 
     fn least_bytes(&self) -> u64 {
@@ -380,8 +415,4 @@ impl SendWindow {
     const fn is_full(&self) -> bool {
         self.configured.is_some() || self.full_rounds >= FULL_ROUNDS
     }
-}
-
-fn in_micros(rate: u64, micros: u64) -> u64 {
-    u64::try_from(u128::from(rate) * u128::from(micros) / 1_000_000).unwrap_or(u64::MAX)
 }

@@ -14,11 +14,12 @@ use smallvec::SmallVec;
 
 use super::awaited::Awaited;
 use super::choose::{Sessions, TargetBroker, TargetBrokers};
-use super::reserve::{is_cut_off, spare_bytes};
+use super::reserve::is_cut_off;
 use super::{Progress, Publisher};
 use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::Uncollected;
+use crate::deliver::reliable::windows::spare_bytes;
 use crate::deliver::reliable::{self, Retransmitter};
 use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WORK_KEPT};
 use crate::message::{Message, TargetGroups};

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use glocal_core::access::identity::Role;
-use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, RELIABLE_KEPT_BYTES_MAX};
+use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::Class;
-use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use super::Publisher;
 use super::choose::{Sessions, TargetBroker};
 use crate::deliver::batch::Batch;
+use crate::deliver::reliable::windows::{WindowTurn, spare_bytes};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 
@@ -42,7 +42,7 @@ pub(super) fn in_lanes(
 }
 
 /// Checks that the windows towards the brokers have room for the message, or reserves a place among the deferred messages. The brokers
-/// were chosen with the routes `chosen_with`.
+/// were chosen with the routes `chosen_with`. `has_sessions` is true if sessions here get the message too.
 ///
 /// # Errors
 /// [`Full`]. Then the publisher is woken when there may be room.
@@ -50,6 +50,7 @@ pub(super) fn in_windows(
     publisher: &Publisher<'_>,
     brokers: &[TargetBroker<'_>],
     chosen_with: &Routes,
+    has_sessions: impl FnOnce() -> bool,
     message: &Message<'_>,
     now: Time,
 ) -> Result<(), Full> {
@@ -75,8 +76,11 @@ pub(super) fn in_windows(
     let all = brokers.iter().map(|broker| broker.target.broker);
     let queue = deferred.ahead_of(session, all.clone());
     let has_memory = outgoing.may_keep(bytes) && flow.budget.fits(bytes);
-    if has_memory && queue.is_none() && outgoing.take_turn(session.id(), needing_room.iter().copied(), bytes, now) {
-        return Ok(());
+    if has_memory && queue.is_none() {
+        let turn = WindowTurn { shared: publisher.shared, tenant: message.tenant, flow, publisher: session.id(), now };
+        if turn.take(&mut outgoing, &needing_room, has_sessions, bytes) {
+            return Ok(());
+        }
     }
 
     let is_slow = |broker| outgoing.lag(broker, now).1 >= SLOW_TARGET_MS;
@@ -99,9 +103,4 @@ pub(super) fn in_windows(
 /// publish waits for this window.
 pub(super) fn is_cut_off(chosen_with: &Routes, current: &Routes, broker: BrokerIndex) -> bool {
     !current.is_routed_or_missed(broker) && chosen_with.is_routed_or_missed(broker)
-}
-
-/// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep up.
-pub(super) fn spare_bytes(tenant: &Tenant) -> usize {
-    (RELIABLE_KEPT_BYTES_MAX / 4).min(tenant.memory().messages_max() / 8)
 }

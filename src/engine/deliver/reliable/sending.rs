@@ -7,8 +7,10 @@ use glocal_core::delivery::reliable::outgoing::{Due, FirstHop, Receipt, Route, S
 use glocal_core::limits::TURN_WORK;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
+use smallvec::SmallVec;
 
 use super::retransmit::Retransmitter;
+use super::windows::WindowTurn;
 use super::{acknowledge_publishes, flush_if_large, probe, way};
 use crate::deliver::forward::relay_to;
 use crate::limits::WORK_KEPT;
@@ -91,9 +93,10 @@ impl Retransmitter<'_> {
             let has_turn = |message: &DeferredMessage| {
                 // The window of a broker that is cut off would open only when its copies are given up.
                 let awaited = message.wanted.iter().filter(|one| one.counts && routes.is_routed_or_missed(one.broker));
+                let awaited: SmallVec<[_; 4]> = awaited.map(|one| one.broker).collect();
+                let turn = WindowTurn { shared: self.shared, tenant: self.tenant, flow, publisher, now: self.now };
                 let mut outgoing = flow.outgoing.lock();
-                outgoing.may_keep(message.bytes)
-                    && outgoing.take_turn(publisher, awaited.map(|one| one.broker), message.bytes, self.now)
+                outgoing.may_keep(message.bytes) && turn.take(&mut outgoing, &awaited, || false, message.bytes)
             };
             if let Some(message) = queue.pop_if(has_turn) {
                 self.admit(flow, message);

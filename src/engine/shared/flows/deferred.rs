@@ -114,10 +114,12 @@ impl Deferred {
     ) -> bool {
         let client = session.principal().owner_hash();
         let of_client = self.queues.iter().filter(|queue| queue.client == client);
+        // One client may take about half of the queues that the others have left.
+        let may_open = of_client.clone().count() < QUEUES_MAX - self.queues.len();
         let client_bytes: usize = of_client.map(|queue| queue.capacity_bytes).sum();
         let tenant_bytes: usize = self.queues.iter().map(|queue| queue.capacity_bytes).sum();
         let may_grow = client_bytes < CLIENT_BYTES_MAX && tenant_bytes + bytes <= tenant_bytes_max;
-        if may_grow && self.queues.len() < QUEUES_MAX && self.position(session).is_none() {
+        if may_grow && may_open && self.position(session).is_none() {
             self.queues.push_back(Queue {
                 session: Arc::clone(session),
                 client,

@@ -34,7 +34,7 @@ pub struct TenantLoad {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Meter {
+pub(crate) struct Meter {
     active: HashMap<TenantKey, History>,
     /// Bytes of tenants that have become idle, which no usage record has yet.
     unrecorded_bytes: BTreeMap<TenantKey, u64>,
@@ -60,7 +60,7 @@ struct Sample {
 
 impl Meter {
     #[inline]
-    pub(super) fn count_sent(&mut self, tenant: TenantKey, bytes: u64, messages: u64) {
+    pub(crate) fn count_sent(&mut self, tenant: TenantKey, bytes: u64, messages: u64) {
         let history = self.active.entry(tenant).or_default();
         history.current.bytes += bytes;
         history.current.messages += messages;
@@ -72,7 +72,7 @@ impl Meter {
     }
 
     /// Finishes the current sample of each tenant, and frees those of idle tenants.
-    pub(super) fn sample(&mut self, now: Time) {
+    pub(crate) fn sample(&mut self, now: Time) {
         let micros = now.micros_since(self.sampled_at);
         self.sampled_at = now;
         for history in self.active.values_mut() {
@@ -96,7 +96,7 @@ impl Meter {
     }
 
     /// Returns the rates and retransmissions of the wanted tenants that have any.
-    pub(super) fn loads(&self, is_wanted: impl Fn(&TenantKey) -> bool) -> BTreeMap<TenantKey, TenantLoad> {
+    pub(crate) fn loads(&self, is_wanted: impl Fn(&TenantKey) -> bool) -> BTreeMap<TenantKey, TenantLoad> {
         let mut loads = BTreeMap::<_, TenantLoad>::new();
         for (tenant, history) in self.active.iter().filter(|(tenant, _)| is_wanted(&tenant.own())) {
             let sum = history.recent();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use glocal_core::access::identity::Role;
 use glocal_core::delivery::reliable::outgoing::Step as Back;
-use glocal_core::limits::PACKET_BYTES_DEFAULT;
+use glocal_core::limits::{PACKET_BYTES_DEFAULT, PACKET_OVERHEAD_BYTES};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::{Destination, RawName};
 use glocal_core::queue::sched::ClassConfig;
@@ -19,7 +19,6 @@ use crate::bridge::lane_reader::LaneReader;
 use crate::bridge::lane_writer::{Due, LaneWriter, StreamWrite};
 use crate::deliver::batch::Batch;
 use crate::deliver::reliable;
-use crate::limits::PACKET_OVERHEAD_BYTES;
 use crate::message::{Message, TargetGroups};
 use crate::testing::{Got, NOW, Node, arrive, principal, subscribe};
 
@@ -388,7 +387,7 @@ fn a_shaped_edge_pays_for_packets_and_heads_as_well() {
     // At one byte per microsecond, the pause equals the charged bytes: all written bytes and the overhead of their
     // packets.
     let charged = until.micros_since(NOW);
-    let packets = bytes.div_ceil(PACKET_BYTES_DEFAULT - PACKET_OVERHEAD_BYTES);
+    let packets = bytes.div_ceil(PACKET_BYTES_DEFAULT);
     assert_eq!(charged, (bytes + packets * PACKET_OVERHEAD_BYTES) as u64, "{bytes} B written");
 }
 

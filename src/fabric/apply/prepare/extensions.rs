@@ -9,7 +9,7 @@ use super::signing::Known;
 use crate::inspect::date;
 use crate::own_ca;
 use crate::pki::BACKDATE_SECONDS;
-use crate::plan::brokers_with_new_traffic;
+use crate::plan::{brokers_with_new_lines, brokers_with_new_traffic};
 use crate::words::{join, some};
 
 impl Work<'_> {
@@ -69,6 +69,14 @@ impl Work<'_> {
         if !brokers.is_empty() && self.options.running.is_none() {
             self.warnings.push(format!(
                 "releases before 0.10.0 ignore the rates and metrics of the plan's edges; check the release of {}",
+                join(brokers.iter())
+            ));
+        }
+        let lines = next.lines();
+        let brokers = brokers_with_new_lines(&last.lines(), &lines);
+        if !brokers.is_empty() && self.options.running.is_none() {
+            self.warnings.push(format!(
+                "releases before 0.11.0 ignore uplink_rate and downlink_rate; check the release of {}",
                 join(brokers.iter())
             ));
         }

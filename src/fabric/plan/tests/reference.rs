@@ -62,6 +62,10 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["grace_period", NUMBER, "the fabric's value",
          "[Grace period](../operate/monitoring.md#grace-periods) of this broker, such as three weeks for a ship. The \
           period must fit within `away_days`."],
+        ["uplink_rate", "bit rate", "no limit",
+         "Rate at which the broker may send on [the line that its edges share](../operate/lines.md). State 5 % less than \
+          the line carries. Tenants then share the line by weight."],
+        ["downlink_rate", "bit rate", "no limit", "The same for the rate at which the broker may receive on that line."],
         ["broker_port", NUMBER, "`32010`", "TCP port for native clients."],
         ["quic_port", NUMBER, "`32011`", "UDP port for native clients."],
         ["bridge_port", NUMBER, "`32010`", "UDP port for bridges from other brokers."],
@@ -226,6 +230,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["dial_rate", "bit rate", "the value of `rate`", "Maximum rate at which the dialling broker sends."],
         ["accept_rate", "bit rate", "the value of `rate`", "Maximum rate at which the accepting broker sends."],
         ["tenant_rate", "bit rate", "no limit", "Maximum rate of each tenant in each direction, even if the edge is otherwise idle."],
+        ["own_line", "`true` or `false`", "`false`",
+         "True if the edge does not use [the lines of its ends](../operate/lines.md), such as an edge within one building."],
         ["metric", NUMBER, "`0`",
          "Routing cost that is added to the measured cost of the edge. Routes prefer a lower cost."],
     ]),

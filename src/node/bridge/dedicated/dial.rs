@@ -23,6 +23,7 @@ use crate::edges::status::Failure;
 use crate::net::quic_driver::Runtime;
 use crate::net::sockets::endpoint;
 use crate::os::random::rand_u64;
+use crate::trust::tls::pace::Timers;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
 use crate::trust::{PeerChain, unix_now};
 
@@ -123,12 +124,13 @@ async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<(quinn::Connectio
     let client = client.map_err(|error| refused(&error))?;
     let name = codes::server_name(point, link, id.as_str())
         .ok_or_else(|| Ended::new(Failure::Handshake, "the bridge exports no key"))?;
-    let pace = link.edge().pace();
+    let has_rare_acks = context.config().path_of(link.edge().name()).is_asymmetric();
+    let timers = Timers { pace: link.edge().pace(), has_rare_acks };
     if let Some(address) = &point.tunnel {
-        return tunnel::connect(context, link.edge().peer(), address, client, &name, pace).await;
+        return tunnel::connect(context, link.edge().peer(), address, client, &name, timers).await;
     }
     let own = context.bridges.endpoint.local_addr().map_err(|error| refused(&error))?;
     let from = endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
         .map_err(|error| refused(&error))?;
-    Ok((connect_udp(&from, client, point.connection.remote_address(), &name, pace, "").await?, Carrier::UDP))
+    Ok((connect_udp(&from, client, point.connection.remote_address(), &name, timers, "").await?, Carrier::UDP))
 }

@@ -18,6 +18,7 @@ use crate::config::EdgeConfig;
 use crate::context::Context;
 use crate::edges::status::{EdgeStatus, Failure};
 use crate::net::sockets::{beyond_loopback, family_mismatch};
+use crate::trust::tls::pace::Timers;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Usage, unix_now};
 
@@ -45,7 +46,7 @@ pub(super) struct Dial<'d> {
     pub(super) context: &'d Context,
     pub(super) status: &'d EdgeStatus,
     pub(super) configured: &'d EdgeConfig,
-    pub(super) pace: Pace,
+    pub(super) timers: Timers,
 }
 
 impl<'d> Dial<'d> {
@@ -55,12 +56,12 @@ impl<'d> Dial<'d> {
         let is_site = stores.any(|store| store.site.is_some());
         let pace = if trust.bundle().is_metered(status.edge().name()) {
             Pace::Metered
-        } else if is_site && context.config().edges.len() == 1 {
+        } else if configured.path.is_calm() || (is_site && context.config().edges.len() == 1) {
             Pace::Calm
         } else {
             Pace::Fast
         };
-        Self { context, status, configured, pace }
+        Self { context, status, configured, timers: Timers { pace, has_rare_acks: configured.path.is_asymmetric() } }
     }
 
     /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have failed.
@@ -116,7 +117,7 @@ impl<'d> Dial<'d> {
             return Err(Ended::new(Failure::Unreachable, why));
         }
         let advice = if self.configured.tunnels.is_empty() { NO_TUNNEL_ADDRESS } else { "" };
-        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, self.pace, advice).await?;
+        let connection = connect_udp(endpoint, config, remote, BRIDGE_SERVER_NAME, self.timers, advice).await?;
         self.candidate(connection, Carrier::UDP)
     }
 
@@ -128,7 +129,7 @@ impl<'d> Dial<'d> {
     async fn tunnel(&self, address: &HostPort) -> Result<Candidate, Failed> {
         let config = self.begin()?;
         let peer = &self.configured.peer;
-        let connected = tunnel::connect(self.context, peer, address, config, BRIDGE_SERVER_NAME, self.pace).await;
+        let connected = tunnel::connect(self.context, peer, address, config, BRIDGE_SERVER_NAME, self.timers).await;
         let named = |ended: Ended| Ended::new(ended.failure, format!("tcp://{address}: {}", ended.detail));
         let (connection, carrier) = connected.map_err(named)?;
         Ok(self.candidate(connection, carrier)?)
@@ -146,7 +147,7 @@ impl<'d> Dial<'d> {
         let identified = self.context.trust().identify_node(chain.certificates(), Usage::Server, unix_now());
         let principal = identified.map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
         let number = DIALS.fetch_add(1, Ordering::Relaxed);
-        let dialled = Some(Dialled { edge: self.status.edge().key(), number, asked: self.pace });
+        let dialled = Some(Dialled { edge: self.status.edge().key(), number, asked: self.timers });
         Ok(Candidate { connection, carrier, principal: Arc::new(principal), chain, dialled })
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use glocal_client::dial;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
-use glocal_core::mesh::edge::Pace;
 use glocal_core::name::{HostPort, NodeId};
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
@@ -19,7 +18,7 @@ use crate::context::Context;
 use crate::edges::status::{Failure, Transport};
 use crate::edges::tunnels::Counted;
 use crate::net::tunnel::{Ends, Tunnel, prepare};
-use crate::trust::tls::pace::{self, Way};
+use crate::trust::tls::pace::{self, Timers, Way};
 use crate::trust::tls::{self, ALPN_TUNNEL};
 
 /// Returns true if a tunnel to this address leads through the proxy.
@@ -34,9 +33,9 @@ pub(in super::super) async fn connect(
     address: &HostPort,
     mut inner: quinn::ClientConfig,
     name: &str,
-    pace: Pace,
+    timers: Timers,
 ) -> Result<(quinn::Connection, Carrier), Ended> {
-    pace::ask(&mut inner, Way::Tunnel, pace).map_err(|error| unreachable(&error))?;
+    pace::ask(&mut inner, Way::Tunnel, timers).map_err(|error| unreachable(&error))?;
     let config = context.config();
     // QUIC begins only now, because its timers would count the time of the other handshakes.
     let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;

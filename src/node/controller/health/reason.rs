@@ -49,6 +49,10 @@ catalogue! {
     ConnectionDown in Edge;
     /// Messages wait for an edge.
     EdgeFull in Edge;
+    /// Edges seem to share a full line whose rate is not stated.
+    LineUnstated in Edge;
+    /// A neighbour's release ignores the stated rate of a line.
+    LineIgnored in Edge;
     /// Messages wait long for the acknowledgement of a reachable broker.
     PathSlow in Edge;
     /// A neighbour has broken the protocol.

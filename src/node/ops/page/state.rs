@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::sampler::{Sampler, Samples};
 use super::table::Query;
-use super::{brokers, devices, edges, queues, sessions, shares, streams, tenants};
+use super::{brokers, devices, edges, lines, queues, sessions, shares, streams, tenants};
 use crate::context::Context;
 use crate::ops::problems::Findings;
 use crate::ops::problems::look::edges::reachable;
@@ -43,6 +43,7 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
             let mut table = edges::table(context, &samples.look.edges, &samples.own_edges, &reached, query)?;
             if let Some(table) = table.as_object_mut() {
                 table.insert("shares".into(), shares::table(context, query)?);
+                table.extend(lines::table(context, query)?.map(|lines| ("lines".into(), lines)));
             }
             Ok(table)
         }

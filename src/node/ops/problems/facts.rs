@@ -142,6 +142,16 @@ pub(crate) struct OwnEdge {
     pub(crate) failed: Vec<(String, Outage)>,
     /// If the edge is full: the tenant with most waiting bytes, and the milliseconds for which it has been full.
     pub(crate) filled_by: Option<(String, u64)>,
+    /// Recent rate of the messages that this broker sends on a full edge, in bytes per second.
+    pub(crate) sent_bytes_per_s: u64,
+    /// True if heavy loss keeps a send window below its ordinary size.
+    pub(crate) is_window_capped: bool,
+    /// True if it is dedicated, and no stated rate makes its tenants take turns.
+    pub(crate) ignores_weights: bool,
+    /// True if the plan states this broker's uplink or the peer's downlink, or says that the edge has its own line.
+    pub(crate) has_known_line: bool,
+    /// True if the peer would have to observe the rate of a line, but its release is too old.
+    pub(crate) peer_ignores_line: bool,
 }
 
 #[derive(Debug, Default)]

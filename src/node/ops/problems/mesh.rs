@@ -70,10 +70,10 @@ fn connection_down(facts: &Facts, edge: &OwnEdge, tenant: &str, outage: &Outage)
 fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
     let level = level_of_congestion(facts, full_ms);
     let title = format!("Edge {} to {} is full", edge.name, edge.peer);
-    let cause = format!(
-        "Most of the queued bytes belong to {tenant}. The link is congested, or a cap is too low. Other tenants keep \
-         their shares."
-    );
+    let mut cause = format!("Most of the queued bytes belong to {tenant}. The link is congested, or a cap is too low.");
+    if edge.ignores_weights {
+        cause.push_str(" The edge is dedicated, so weights hold only if it has a rate, or if its line has one.");
+    }
     let step = facts.ask(&format!("edges --tenant {tenant}"));
     Problem::new(level, Reason::EdgeFull, title, cause, step).tenant(tenant).since(Some(full_ms / 1000))
 }
@@ -96,7 +96,7 @@ fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
 
 /// Congestion is never critical, and any large file fills a slow link for a moment. It is a warning once publishers can
 /// be refused. A broker with a metered edge waits longer, because each new warning costs a report to the controller.
-const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
+pub(super) const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
     let grace_ms = if facts.mesh.has_metered_edge && !matches!(facts.standing, Standing::Controller) {
         PROBLEM_LASTING_MS
     } else {

@@ -342,3 +342,34 @@ fn congestion_is_a_warning_that_names_its_edge() {
     facts.mesh.has_metered_edge = true;
     assert_eq!(levels(&facts), []);
 }
+
+#[test]
+fn full_edges_without_a_stated_line_name_its_settings() {
+    let full = |name: &str| OwnEdge {
+        name: name.into(),
+        filled_by: Some(("acme".into(), 20_000)),
+        sent_bytes_per_s: 50_000,
+        ..OwnEdge::default()
+    };
+    let cause_with = |edges: Vec<OwnEdge>| {
+        let mut facts = running(Standing::Alone);
+        facts.mesh.own_edges = edges;
+        lines::find(&facts).next().map(|problem| problem.cause)
+    };
+    let cause = cause_with(vec![full("a"), full("b")]).unwrap();
+    assert!(
+        cause.contains("uplink_rate and downlink_rate") && cause.contains("800 kbit/s in total on a, b"),
+        "{cause}"
+    );
+    assert_eq!(cause_with(vec![full("a"), OwnEdge { has_known_line: true, ..full("b") }]), None);
+    assert!(cause_with(vec![OwnEdge { is_window_capped: true, ..full("a") }]).is_some());
+    assert_eq!(cause_with(vec![OwnEdge { is_window_capped: true, ..OwnEdge::default() }]), None, "it is idle again");
+}
+
+#[test]
+fn a_peer_that_ignores_the_line_is_named() {
+    let mut facts = running(Standing::Alone);
+    facts.mesh.own_edges.push(OwnEdge { peer: "plant/b".into(), peer_ignores_line: true, ..OwnEdge::default() });
+    assert_eq!(levels(&facts), [(Level::Warning, Reason::LineIgnored)]);
+    assert!(find(&facts).problems[0].text.contains("ignored by plant/b"));
+}

@@ -28,6 +28,40 @@ pub struct Edges {
     pub disabled: Vec<Disabled>,
     /// Its messages of `ctrl` and `bulk` that are not acknowledged.
     pub windows: Vec<Window>,
+    /// Directions of its line that have a stated rate.
+    #[serde(default)]
+    pub lines: Vec<Line>,
+}
+
+/// One direction of the line that a broker's edges share.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Line {
+    /// `uplink` or `downlink`.
+    pub direction: String,
+    /// Stated rate.
+    pub rate_bits_per_s: u64,
+    /// Recent rate of all packets of the edges, with their headers; absent in a report for one tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bits_per_s: Option<u64>,
+    /// Names of the edges on the line, sorted.
+    pub edges: Vec<String>,
+    /// Peers that send without grants, because their release is older than 0.11.0.
+    pub ignored_by: Vec<String>,
+    /// Shares of the tenants, sorted by tenant. A line with many tenants omits the idle ones.
+    pub shares: Vec<LineShare>,
+}
+
+/// Share of one tenant in one direction of a line. Both rates include the headers of packets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LineShare {
+    /// Tenant id.
+    pub tenant: String,
+    /// Weight of the tenant.
+    pub weight: u32,
+    /// Its part of the stated rate while all tenants of the line have a backlog.
+    pub guaranteed_bits_per_s: u64,
+    /// Rate that the line has recently granted to it.
+    pub achieved_bits_per_s: u64,
 }
 
 /// State of an edge's bridge. The status has these fields, too.

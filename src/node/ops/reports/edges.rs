@@ -24,7 +24,8 @@ pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<
     edges.sort_by(|a, b| a.bridge.name.cmp(&b.bridge.name));
     let windows = tenants.iter().flat_map(|tenant| windows(context, tenant)).collect();
     let unreachable = super::paths::unreachable(context, &tenants, one.is_some(), &known);
-    Edges { node: context.shared.node.to_string(), unreachable, edges, disabled: disabled(context), windows }
+    let lines = super::lines(context, one.map(|tenant| tenant.key()));
+    Edges { node: context.shared.node.to_string(), unreachable, edges, disabled: disabled(context), windows, lines }
 }
 
 fn disabled(context: &Context) -> Vec<Disabled> {

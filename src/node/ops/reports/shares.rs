@@ -7,8 +7,8 @@ use glocal_engine::shared::link::TenantLoad;
 use crate::context::Context;
 use crate::ops::protocol::edges::Share;
 
-/// Number of tenants up to which an edge also lists the idle ones. More would hide the busy ones.
-const IDLE_TENANTS_MAX: usize = 16;
+/// Number of tenants up to which an edge or a line also lists the idle ones. More would hide the busy ones.
+pub(super) const IDLE_TENANTS_MAX: usize = 16;
 
 /// Returns the shares of an edge, sorted by tenant. With `only`, the result has nothing about any other tenant.
 pub(in crate::ops) fn shares(context: &Context, edge: &Edge, only: Option<TenantKey>) -> Vec<Share> {

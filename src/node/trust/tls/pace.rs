@@ -1,5 +1,5 @@
 //! QUIC settings for the [`Pace`] of a bridge. A calm edge has rarer keep-alives. A metered one has very rare ones, and no path MTU
-//! discovery.
+//! discovery. An asymmetric edge has rarer acknowledgements, by QUIC's extension for their frequency.
 //!
 //! quinn fixes the timers of a connection before its handshake, when the accepter does not know the edge yet. So the dialler asks
 //! for these timers with a mark in the connection id of its first packet. The handshake authenticates that id (RFC 9000,
@@ -13,7 +13,8 @@ use glocal_core::limits::{
     METERED_KEEP_ALIVE_MS,
 };
 use glocal_core::mesh::edge::Pace;
-use quinn::{ConnectionId, TransportConfig};
+use glocal_core::mesh::stated_path::{PACKETS_PER_RARE_ACK, RARE_ACK_DELAY_MICROS};
+use quinn::{AckFrequencyConfig, ConnectionId, TransportConfig};
 
 use super::{TlsError, bridge_transport, tunnel_transport};
 use crate::os::random::rand_u64;
@@ -21,6 +22,16 @@ use crate::os::random::rand_u64;
 /// Beginnings of the connection id. Eight random bytes follow.
 const CALM_MARK: &[u8] = b"calmedg1";
 const METERED_MARK: &[u8] = b"metered1";
+const FAST_MARK: &[u8] = b"fastedg1";
+/// End of the connection id, after the random bytes, if acknowledgements are rare.
+const RARE_ACKS_MARK: &[u8] = b"ack1";
+
+/// Timers of a connection, which cannot change after its dial.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timers {
+    pub(crate) pace: Pace,
+    pub(crate) has_rare_acks: bool,
+}
 
 /// Transport of a connection's packets.
 #[derive(Clone, Copy, Debug)]
@@ -29,14 +40,14 @@ pub(crate) enum Way {
     Tunnel,
 }
 
-/// Changes the settings of a dial to those of a pace.
-pub(crate) fn ask(config: &mut quinn::ClientConfig, way: Way, pace: Pace) -> Result<(), TlsError> {
+/// Changes the settings of a dial to those of the timers.
+pub(crate) fn ask(config: &mut quinn::ClientConfig, way: Way, timers: Timers) -> Result<(), TlsError> {
     let mut transport = match way {
         Way::Udp => bridge_transport()?,
         Way::Tunnel => tunnel_transport()?,
     };
-    let mark = match pace {
-        Pace::Fast => None,
+    let mark = match timers.pace {
+        Pace::Fast => timers.has_rare_acks.then_some(FAST_MARK),
         Pace::Calm => {
             calm(&mut transport, CALM_KEEP_ALIVE_MS);
             Some(CALM_MARK)
@@ -46,9 +57,13 @@ pub(crate) fn ask(config: &mut quinn::ClientConfig, way: Way, pace: Pace) -> Res
             Some(METERED_MARK)
         }
     };
+    if timers.has_rare_acks {
+        ask_for_rare_acks(&mut transport);
+    }
     config.transport_config(Arc::new(transport));
     if let Some(mark) = mark {
-        let marked = move || ConnectionId::new(&[mark, &rand_u64().to_le_bytes()].concat());
+        let end = if timers.has_rare_acks { RARE_ACKS_MARK } else { &[] };
+        let marked = move || ConnectionId::new(&[mark, &rand_u64().to_le_bytes(), end].concat());
         config.initial_dst_cid_provider(Arc::new(marked));
     }
     Ok(())
@@ -62,7 +77,19 @@ pub(crate) fn answer(transport: &mut TransportConfig, incoming: &quinn::Incoming
     } else if id.starts_with(METERED_MARK) {
         meter(transport, METERED_ACCEPTER_KEEP_ALIVE_MS)?;
     }
+    if id.ends_with(RARE_ACKS_MARK) {
+        ask_for_rare_acks(transport);
+    }
     Ok(())
+}
+
+/// Asks the peer to acknowledge this end's packets less often.
+fn ask_for_rare_acks(transport: &mut TransportConfig) {
+    let mut frequency = AckFrequencyConfig::default();
+    frequency
+        .ack_eliciting_threshold((PACKETS_PER_RARE_ACK - 1).into())
+        .max_ack_delay(Some(Duration::from_micros(RARE_ACK_DELAY_MICROS)));
+    transport.ack_frequency_config(Some(frequency));
 }
 
 fn calm(transport: &mut TransportConfig, keep_alive_ms: u64) {

@@ -63,6 +63,8 @@ pub(super) struct Target {
     pub(super) flight: usize,
     pub(super) newest_sent: u64,
     pub(super) window: Window,
+    /// Bytes by which the copies may exceed the window, because they were accepted while the target did not respond.
+    pub(super) overdraft: usize,
     flight_limit: FlightLimit,
     /// Size of all acknowledged copies. It wraps around.
     delivered: usize,
@@ -89,7 +91,7 @@ impl Target {
     /// one message.
     pub(super) const fn fits(&self, bytes: usize, ahead: usize) -> bool {
         let taken = self.bytes + ahead;
-        taken == 0 || taken + bytes <= self.window.bytes()
+        taken == 0 || taken + bytes <= self.window.bytes() + self.overdraft
     }
 
     /// Adds a copy. Returns its additional fields if it must be sent at once.
@@ -99,6 +101,7 @@ impl Target {
             self.last_acknowledgement = now;
             self.way = wanted.way;
             self.unreachable_since = None;
+            self.overdraft = 0;
             self.has_gap = false;
             self.forget_loss(now);
         }
@@ -146,6 +149,7 @@ impl Target {
             sample = copy.sent.map(|sent| (now.micros_since(sent), copy.delivered_before, copy.is_retransmission));
             done.push(DoneCopy { seq: copy.seq, counts: copy.counts });
         }
+        self.overdraft = self.overdraft.saturating_sub(freed_bytes.div_ceil(2));
         let Some((micros, delivered_before, is_retransmission)) = sample else { return freed_bytes };
 
         // The acknowledgement of a retransmitted copy may belong to either transmission (Karn's algorithm).

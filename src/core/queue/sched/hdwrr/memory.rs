@@ -40,15 +40,15 @@ impl Share {
 }
 
 impl Flow {
-    /// Returns true if there is no memory for a frame. A tenant without queued frames gets room for any one frame, so
-    /// that it never stalls. Records and answers of brokers have as much room as answers to clients.
+    /// Returns true if the tenant's account has no memory for a frame. Records and answers of brokers have as much room
+    /// as answers to clients.
     pub(super) fn is_short_of(&mut self, frame: &QueuedFrame, tenant: TenantKey, pool: Option<&Arc<Pool>>) -> bool {
         if self.held + frame.held() <= MEMORY_STEP_BYTES {
             return false;
         }
         self.open_share(tenant, pool);
         let least = if frame.pinned { SESSION_CONTROL_QUEUE_BYTES_MIN } else { MEMORY_STEP_BYTES };
-        self.held > 0 && self.share.as_mut().is_some_and(|share| share.is_short(self.held, frame.held(), least))
+        self.share.as_mut().is_some_and(|share| share.is_short(self.held, frame.held(), least))
     }
 
     pub(super) fn charge(&mut self, tenant: TenantKey, pool: Option<&Arc<Pool>>) {
@@ -103,8 +103,7 @@ impl Hdwrr {
         for (tenant, keep) in tenants {
             let Some(flow) = self.flows.get_mut(&tenant) else { continue };
             flow.lanes.shed(keep, Some(tenant), drops);
-            self.update_sums(tenant);
-            self.look_after(tenant);
+            self.update(tenant);
         }
     }
 }

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use super::super::longest::LongestQueues;
 use super::Flow;
 use crate::keys::TenantKey;
-use crate::limits::GRANTED_SHARE_DIVISOR;
 use crate::quota::memory::Pool;
 
 /// Totals over all tenants, updated after each change of a queue.
@@ -15,25 +13,22 @@ pub(super) struct Sums {
     pub(super) active: usize,
     pub(super) bytes: usize,
     pub(super) held: usize,
-    pub(super) longest: LongestQueues,
+    /// Sent bytes of unfinished frames.
+    pub(super) begun: usize,
 }
 
 impl Sums {
-    /// Applies the changes of a tenant's lanes since the last call, and charges its memory.
+    /// Applies the changes of a tenant's lanes since the last call, and charges its memory. The caller updates `active`.
     pub(super) fn update(&mut self, tenant: TenantKey, flow: &mut Flow, pool: Option<&Arc<Pool>>) {
         let bytes = flow.lanes.bytes();
         let held = flow.lanes.held();
+        let begun = flow.lanes.begun_bytes();
         self.bytes = self.bytes - flow.bytes + bytes;
         self.held = self.held - flow.held + held;
-        let was_active = flow.is_active();
+        self.begun = self.begun - flow.begun + begun;
         flow.bytes = bytes;
         flow.held = held;
+        flow.begun = begun;
         flow.charge(tenant, pool);
-        self.active = self.active + usize::from(flow.is_active()) - usize::from(was_active);
-        let rank = LongestQueues::rank(held * GRANTED_SHARE_DIVISOR as usize, flow.part);
-        if rank != flow.rank {
-            self.longest.set(tenant, flow.rank, rank);
-            flow.rank = rank;
-        }
     }
 }

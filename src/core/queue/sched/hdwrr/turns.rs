@@ -77,7 +77,7 @@ impl Hdwrr {
     /// Lets the tenant rest until `until`.
     pub(super) fn rest(&mut self, tenant: TenantKey, until: Time) {
         self.resting.insert((until, tenant));
-        self.mark(tenant, |flow| flow.rests = Some(until));
+        self.change(tenant, |flow| flow.rests = Some(until));
     }
 
     /// Ends the rest of a tenant if a new frame may be sent earlier. Its next turn shows how much earlier.
@@ -88,27 +88,33 @@ impl Hdwrr {
         }
     }
 
-    fn end_rest(&mut self, tenant: TenantKey) {
+    pub(super) fn end_rest(&mut self, tenant: TenantKey) {
         if let Some(until) = self.flows.get_mut(&tenant).and_then(|flow| flow.rests) {
             self.resting.remove(&(until, tenant));
-            self.mark(tenant, |flow| flow.rests = None);
+            self.change(tenant, |flow| flow.rests = None);
         }
     }
 
     /// With `on`, holds every tenant until [`Self::release`]. Otherwise holds none.
     pub fn gate(&mut self, on: bool) {
         self.open = on.then(HashSet::new);
-        let tenants: Vec<_> = self.flows.keys().copied().collect();
-        for tenant in tenants {
-            self.mark(tenant, |flow| flow.is_held = on);
+        for tenant in self.sorted_tenants() {
+            self.change(tenant, |flow| flow.is_held = on);
         }
+    }
+
+    /// Returns the tenants that have queues. They are sorted, because the order of the map differs between processes.
+    pub(super) fn sorted_tenants(&self) -> Vec<TenantKey> {
+        let mut tenants: Vec<_> = self.flows.keys().copied().collect();
+        tenants.sort_unstable();
+        tenants
     }
 
     /// Holds the tenant until [`Self::release`]. Has no effect without a gate.
     pub fn hold(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.remove(&tenant)) {
             for key in tenant.both() {
-                self.mark(key, |flow| flow.is_held = true);
+                self.change(key, |flow| flow.is_held = true);
             }
         }
     }
@@ -117,27 +123,8 @@ impl Hdwrr {
     pub fn release(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.insert(tenant)) {
             for key in tenant.both() {
-                self.mark(key, |flow| flow.is_held = false);
+                self.change(key, |flow| flow.is_held = false);
             }
-        }
-    }
-
-    /// Applies a change to a tenant that may start or end its turns.
-    fn mark(&mut self, tenant: TenantKey, change: impl FnOnce(&mut Flow)) {
-        let Some(flow) = self.flows.get_mut(&tenant) else { return };
-        let was_active = flow.is_active();
-        change(flow);
-        let takes_turns = flow.takes_turns();
-        self.sums.active = self.sums.active + usize::from(flow.is_active()) - usize::from(was_active);
-        if takes_turns && std::mem::take(&mut flow.is_off) {
-            if flow.lanes.is_empty() {
-                self.remove(tenant);
-            } else {
-                self.old.push_back(tenant);
-            }
-        }
-        if self.sums.active == 0 {
-            self.forget_all();
         }
     }
 }

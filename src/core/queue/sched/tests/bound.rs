@@ -20,94 +20,82 @@ fn fill(hdwrr: &mut Hdwrr, tenant: TenantKey, class: Class, frames: usize) {
 fn try_push(hdwrr: &mut Hdwrr, tenant: TenantKey, class: Class) -> (Pushed, Vec<DropRecord>) {
     let mut drops = Drops::new();
     let pushed = hdwrr.push(tenant, class, frame(FRAME), ZERO, &mut drops);
-    assert!(hdwrr.held_bytes() <= 100_000);
+    hdwrr.check();
     (pushed, drops.drain().collect())
 }
 
-fn lost(tenant: TenantKey, class: Class) -> DropRecord {
-    DropRecord { tenant: Some(tenant), class, reason: DropReason::LaneFull, frames: 1, bytes: FRAME as u64 }
+/// Pushes until a frame is not simply queued. Returns the number of queued frames.
+fn flood(hdwrr: &mut Hdwrr, tenant: TenantKey, class: Class) -> usize {
+    (0..1_000).take_while(|_| try_push(hdwrr, tenant, class) == (Pushed::Queued, vec![])).count()
+}
+
+fn large(bytes: usize) -> QueuedFrame {
+    QueuedFrame { tail: Some(Bytes::from(vec![0; bytes - 1])), ..frame(1) }
 }
 
 #[test]
-fn when_all_is_full_the_longest_queue_loses_to_tenants_below_their_share() {
+fn a_full_edge_admits_each_tenant_up_to_its_part_and_drops_nothing_for_it() {
     let mut hdwrr = hundred();
-    fill(&mut hdwrr, A, Class::Bulk, 60);
-    fill(&mut hdwrr, A, Class::Tele, 20);
-    fill(&mut hdwrr, B, Class::Bulk, 20);
-    assert_eq!(try_push(&mut hdwrr, A, Class::Bulk), (Pushed::DroppedNewest, vec![]));
-    assert_eq!(try_push(&mut hdwrr, B, Class::Bulk), (Pushed::Queued, vec![lost(A, Class::Tele)]));
-    for _ in 0..19 {
-        assert_eq!(try_push(&mut hdwrr, C, Class::Ctrl), (Pushed::Queued, vec![lost(A, Class::Tele)]));
-    }
-    // The lossy lane is empty now, so the reliable one loses frames.
-    assert_eq!(try_push(&mut hdwrr, C, Class::Ctrl), (Pushed::Queued, vec![lost(A, Class::Bulk)]));
+    hdwrr.set_weight(B, 3);
+    assert_eq!(flood(&mut hdwrr, A, Class::Bulk), 100);
+    assert_eq!(flood(&mut hdwrr, B, Class::Tele), 75);
+    assert_eq!(flood(&mut hdwrr, C, Class::Bulk), 20);
+    assert_eq!(hdwrr.tenant_backlog(A), 100 * FRAME);
 }
 
 #[test]
-fn above_its_part_live_makes_room_in_its_own_lane() {
+fn a_lane_that_is_nearly_empty_admits_a_frame_of_a_tenant_above_its_part() {
     let mut hdwrr = hundred();
-    fill(&mut hdwrr, A, Class::Live, 50);
+    assert_eq!(flood(&mut hdwrr, A, Class::Tele), 100);
+    assert_eq!(flood(&mut hdwrr, A, Class::Ctrl), 17);
+}
+
+#[test]
+fn above_its_part_live_displaces_only_its_own_size() {
+    let mut hdwrr = hundred();
+    fill(&mut hdwrr, A, Class::Live, 100);
     fill(&mut hdwrr, B, Class::Live, 50);
     let dropped = Pushed::DroppedOldest { frames: 1, bytes: FRAME as u64 };
     assert_eq!(try_push(&mut hdwrr, A, Class::Live), (dropped, vec![]));
-    assert_eq!(try_push(&mut hdwrr, A, Class::Tele), (Pushed::DroppedNewest, vec![]));
-    assert_eq!(hdwrr.tenant_backlog(A), hdwrr.tenant_backlog(B));
+    assert_eq!([A, B].map(|tenant| hdwrr.tenant_backlog(tenant)), [100 * FRAME, 50 * FRAME]);
 }
 
 #[test]
-fn tenants_that_displace_their_own_messages_learn_the_loss() {
-    let crowded = |class| {
+fn a_frame_above_every_limit_enters_a_full_edge_with_any_weights() {
+    for flood_weight in [1, 1_000_000] {
         let mut hdwrr = hundred();
-        fill(&mut hdwrr, A, class, 55);
-        // This tenant is below its part, but its queue counts as one of the longest.
-        fill(&mut hdwrr, B, class, 45);
-        hdwrr
+        hdwrr.set_weight(A, flood_weight);
+        flood(&mut hdwrr, A, Class::Tele);
+        assert_eq!(hdwrr.push(B, Class::Bulk, large(8 << 20), ZERO, &mut Drops::new()), Pushed::Queued);
+        assert_eq!(try_push(&mut hdwrr, B, Class::Bulk).0, Pushed::DroppedNewest);
+    }
+}
+
+#[test]
+fn small_frames_keep_no_large_one_out_of_their_reliable_lane() {
+    let mut hdwrr = Hdwrr::default();
+    hdwrr.set_limits(65_536, 1 << 20);
+    assert_eq!(flood(&mut hdwrr, A, Class::Bulk), 65);
+    assert_eq!(hdwrr.push(A, Class::Bulk, large(100_000), ZERO, &mut Drops::new()), Pushed::Queued);
+    assert_eq!(hdwrr.push(A, Class::Bulk, large(100_000), ZERO, &mut Drops::new()), Pushed::DroppedNewest);
+}
+
+#[test]
+fn unfinished_frames_stay_within_the_memory_of_the_peer_and_floods_leave_room_for_reliable_ones() {
+    let mut hdwrr = Hdwrr::default();
+    let message = large(8 << 20);
+    let mut keys = (0..).map(TenantKey);
+    let mut admitted = |hdwrr: &mut Hdwrr, class| {
+        let is_queued =
+            |key: &TenantKey| hdwrr.push(*key, class, message.clone(), ZERO, &mut Drops::new()) == Pushed::Queued;
+        keys.by_ref().take(20).filter(is_queued).count()
     };
-    let dropped = Pushed::DroppedOldest { frames: 1, bytes: FRAME as u64 };
-    for class in [Class::Live, Class::Tele] {
-        let mut hdwrr = crowded(class);
-        for _ in 0..3 {
-            assert_eq!(try_push(&mut hdwrr, B, class), (dropped, vec![]), "{class}");
-        }
+    assert_eq!([admitted(&mut hdwrr, Class::Tele), admitted(&mut hdwrr, Class::Bulk)], [4, 5]);
+    // The peer holds the sent halves of the frames.
+    while hdwrr.backlog_bytes() > 36 << 20 {
+        slice_of(&mut hdwrr).unwrap();
     }
-    assert_eq!(try_push(&mut crowded(Class::Live), B, Class::Tele), (Pushed::Queued, vec![lost(B, Class::Live)]));
-    // Queued reliable frames are sent again when they are missed. This one was accepted.
-    assert_eq!(try_push(&mut crowded(Class::Bulk), B, Class::Bulk), (Pushed::Queued, vec![lost(B, Class::Bulk)]));
-}
-
-#[test]
-fn parts_follow_the_weights() {
-    let mut hdwrr = hundred();
-    hdwrr.set_weight(A, 4);
-    fill(&mut hdwrr, A, Class::Tele, 60);
-    fill(&mut hdwrr, B, Class::Tele, 40);
-    for _ in 0..20 {
-        assert_eq!(try_push(&mut hdwrr, B, Class::Tele).0, Pushed::DroppedNewest);
-        assert_eq!(try_push(&mut hdwrr, A, Class::Tele), (Pushed::Queued, vec![lost(B, Class::Tele)]));
-    }
-    assert_eq!(try_push(&mut hdwrr, A, Class::Tele).0, Pushed::DroppedNewest);
-}
-
-#[test]
-fn a_frame_larger_than_the_part_of_a_new_tenant_leaves_no_entry() {
-    let mut hdwrr = hundred();
-    fill(&mut hdwrr, A, Class::Bulk, 100);
-    let pushed = hdwrr.push(B, Class::Live, frame(60_000), ZERO, &mut Drops::new());
-    assert_eq!((pushed, hdwrr.entries(), hdwrr.tenant_backlog(A)), (Pushed::DroppedNewest, 1, 100 * FRAME));
-}
-
-#[test]
-fn many_tenants_under_pressure_converge_to_equal_parts() {
-    let mut hdwrr = hundred();
-    fill(&mut hdwrr, A, Class::Live, 100);
-    for round in 0..400 {
-        let tenant = TenantKey(1 + round % 20);
-        let _ = try_push(&mut hdwrr, tenant, Class::Live);
-    }
-    for key in 1..=20 {
-        let frames = hdwrr.tenant_backlog(TenantKey(key)) / FRAME;
-        assert!((3..=10).contains(&frames), "tenant {key} holds {frames}");
-    }
+    assert_eq!(admitted(&mut hdwrr, Class::Bulk), 0);
 }
 
 #[test]
@@ -153,6 +141,28 @@ fn a_shaped_edge_comes_back_every_half_millisecond_and_not_for_each_packet() {
 }
 
 #[test]
+fn reported_traffic_lowers_a_shaped_rate_but_leaves_a_quarter() {
+    for (other_bytes_per_s, expected) in [(0, 100_000), (30_000, 70_000), (500_000, 25_000)] {
+        let mut hdwrr = Hdwrr::default();
+        hdwrr.set_shaper(Some(TokenBucket::new(100_000, 2_400, ZERO)));
+        hdwrr.set_rate(100_000);
+        fill(&mut hdwrr, A, Class::Bulk, 3_000);
+        let mut unreported = 0;
+        let mut sent = 0;
+        for millis in 0..20_000 {
+            let now = Time::from_millis(millis);
+            let bytes = hdwrr.next_slice(now, &mut Vec::new(), &mut Drops::new()).map_or(0, |slice| slice.bytes as u64);
+            unreported += bytes;
+            sent += if millis >= 10_000 { bytes } else { 0 };
+            if millis % 100 == 0 {
+                hdwrr.report(std::mem::take(&mut unreported) + other_bytes_per_s / 10, now);
+            }
+        }
+        assert!((sent / 10).abs_diff(expected) < 1_000, "{sent} beside {other_bytes_per_s}");
+    }
+}
+
+#[test]
 fn purging_reports_all_and_even_partly_sent_frames() {
     let mut hdwrr = Hdwrr::default();
     fill(&mut hdwrr, A, Class::Bulk, 20);
@@ -182,7 +192,8 @@ fn limits_may_change_while_frames_wait_and_those_stay() {
     assert_eq!(try_push(&mut hdwrr, A, Class::Bulk), (Pushed::DroppedNewest, vec![]));
     assert_eq!(try_push(&mut hdwrr, B, Class::Bulk), (Pushed::Queued, vec![]));
     hdwrr.set_limits(100_000, 21_000);
-    assert_eq!(try_push(&mut hdwrr, C, Class::Ctrl), (Pushed::Queued, vec![lost(A, Class::Bulk)]));
+    assert_eq!(try_push(&mut hdwrr, C, Class::Ctrl), (Pushed::Queued, vec![]));
+    assert_eq!(try_push(&mut hdwrr, A, Class::Bulk), (Pushed::DroppedNewest, vec![]));
     hdwrr.set_limits(100_000, 100_000);
     assert_eq!(try_push(&mut hdwrr, A, Class::Bulk), (Pushed::Queued, vec![]));
 }

@@ -58,6 +58,7 @@ fn granted_messages_that_come_one_at_a_time_get_no_more() {
 #[test]
 fn the_tenants_own_messages_wait_for_one_granted_slice_at_most() {
     let mut hdwrr = Hdwrr::default();
+    hdwrr.set_rate(1);
     let fill = |hdwrr: &mut Hdwrr, tenant: TenantKey| {
         while hdwrr.lane_backlog(tenant, Class::Ctrl) < 100_000 {
             push(hdwrr, tenant, Class::Ctrl, 20_000);
@@ -84,9 +85,9 @@ fn a_lone_granted_queue_uses_the_whole_edge() {
         push(&mut hdwrr, A.granted(), Class::Bulk, 65_536);
     }
     assert_eq!(slice_of(&mut hdwrr).unwrap().bytes, 16 * 1024 - 65);
-    push(&mut hdwrr, A, Class::Bulk, 2_400);
+    push(&mut hdwrr, A, Class::Bulk, 20_000);
     let next: Vec<_> = (0..3).map(|_| slice_of(&mut hdwrr).unwrap()).map(|slice| (slice.tenant, slice.bytes)).collect();
-    assert_eq!(next, [(A, 1_200), (A.granted(), 1_200), (A, 1_200)]);
+    assert_eq!(next, [(A, 16_319), (A.granted(), 1_632), (A, 3_681)]);
     while slice_of(&mut hdwrr).is_some() {}
     assert_eq!(hdwrr.entries(), 0);
 }

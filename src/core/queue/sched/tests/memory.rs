@@ -131,3 +131,28 @@ fn tenants_above_their_memory_shed_lossy_messages() {
     while slice_of(&mut world.hdwrr).is_some() {}
     assert_eq!((world.hdwrr.entries(), world.pool.used()), (0, 0));
 }
+
+#[test]
+fn a_tenants_own_flood_keeps_none_of_its_reliable_frames_out() {
+    let mut world = world(1_000, 10);
+    let queued = world.fill(A, Class::Tele);
+    let mut drops = Drops::new();
+    let large = QueuedFrame::new(Bytes::from(vec![0; 3 * STEP]));
+    assert_eq!(world.hdwrr.push(A, Class::Bulk, large, ZERO, &mut drops), Pushed::Queued);
+    assert!(drops.iter().all(|drop| (drop.class, drop.reason) == (Class::Tele, DropReason::Memory)));
+    assert!(world.hdwrr.held_bytes() <= queued * 1024, "the frame has taken the memory of the dropped ones");
+}
+
+#[test]
+fn beyond_the_threshold_of_the_edge_each_frame_must_fit_its_account() {
+    let mut world = world(1_000, 4);
+    world.hdwrr.set_limits(STEP, STEP);
+    world.fill(A, Class::Tele);
+    let mut hog = crate::quota::memory::Charge::new(Arc::clone(&world.b));
+    hog.set_held(5 * STEP);
+    let large = QueuedFrame::new(Bytes::from(vec![0; 10 * STEP]));
+    assert_eq!(world.hdwrr.push(B, Class::Ctrl, large.clone(), ZERO, &mut Drops::new()), Pushed::DroppedNewest);
+    assert_eq!(world.hdwrr.lost_by(), DropReason::Memory);
+    drop(hog);
+    assert_eq!(world.hdwrr.push(B, Class::Ctrl, large, ZERO, &mut Drops::new()), Pushed::Queued);
+}

@@ -16,6 +16,8 @@ enum Step {
     Weight { tenant: u32, weight: u32 },
     Terms { tenant: u32, weights: [u32; 4], cap: Option<u64>, class: usize, class_cap: Option<u64> },
     Purge { tenant: u32 },
+    Line { direction: usize, rate: Option<u64> },
+    Grants(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -28,6 +30,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0u64..40).prop_map(|millis| Step::Wait { millis }),
         1 => (0u32..6, 0u32..9).prop_map(|(tenant, weight)| Step::Weight { tenant, weight }),
         1 => (0u32..6).prop_map(|tenant| Step::Purge { tenant }),
+        1 => (0usize..2, cap()).prop_map(|(direction, rate)| Step::Line { direction, rate }),
+        3 => (1usize..6).prop_map(Step::Grants),
         2 => (0u32..6, prop::array::uniform4(1u32..9), cap(), 0usize..4, cap()).prop_map(
             |(tenant, weights, cap, class, class_cap)| Step::Terms { tenant, weights, cap, class, class_cap }
         ),
@@ -53,6 +57,8 @@ struct World {
     dropped_oldest: u64,
     sent: u64,
     frames: u32,
+    /// Requests for credit that are not granted yet.
+    requests: Vec<(Direction, LaneCredit)>,
     /// For each lane, the bytes of the frame that is being received, and the number of the last whole frame.
     lanes: BTreeMap<(TenantKey, Class), (Vec<u8>, Option<u32>)>,
 }
@@ -85,6 +91,12 @@ impl World {
                 self.hdwrr.set_terms(TenantKey(tenant), terms, self.now);
                 assert_eq!(self.hdwrr.terms(TenantKey(tenant)), terms);
             }
+            Step::Line { direction, rate } => {
+                let window =
+                    if direction == 0 { CreditWindow::of_uplink } else { |rate| CreditWindow::of_downlink(rate, 0) };
+                self.hdwrr.set_credit_window(Direction::ALL[direction], rate.map(window));
+            }
+            Step::Grants(most) => _ = self.grant(most),
             Step::Purge { tenant } => {
                 let tenant = TenantKey(tenant);
                 self.hdwrr.purge(tenant, &mut self.drops);
@@ -93,6 +105,16 @@ impl World {
             }
         }
         self.check();
+    }
+
+    /// Grants the oldest requests. Returns true if there was any.
+    fn grant(&mut self, most: usize) -> bool {
+        self.requests.extend(self.hdwrr.take_requests());
+        let count = most.min(self.requests.len());
+        for (direction, credit) in self.requests.drain(..count) {
+            self.hdwrr.grant(direction, credit, self.now);
+        }
+        count > 0
     }
 
     fn numbered(&mut self, len: usize, tail: usize) -> QueuedFrame {
@@ -131,7 +153,7 @@ impl World {
     fn check(&self) {
         let lost = self.refused + self.dropped_oldest + self.drops.bytes();
         assert_eq!(self.pushed, self.sent + lost + self.hdwrr.backlog_bytes() as u64);
-        assert!(self.hdwrr.held_bytes() <= 60_000);
+        assert!(self.hdwrr.held_bytes() <= 9 * 4 * 15_000 + 60_000);
         assert!(self.hdwrr.entries() <= 9);
         let by_tenant: usize = (0..6).map(|key| self.hdwrr.tenant_backlog(TenantKey(key))).sum();
         assert_eq!(by_tenant, self.hdwrr.backlog_bytes());
@@ -156,6 +178,9 @@ proptest! {
         loop {
             while world.slice().is_some() {
                 world.check();
+            }
+            if world.grant(usize::MAX) {
+                continue;
             }
             // The scheduler says when a tenant above its cap may continue.
             let Some(until) = world.hdwrr.wakes_at() else { break };

@@ -9,6 +9,12 @@ use crate::quota::rate::TokenBucket;
 const ROUNDS: u64 = 10_000;
 const PACKET: u64 = PACKET_BYTES_DEFAULT as u64;
 
+fn with_slices_of_one_packet() -> Hdwrr {
+    let mut hdwrr = Hdwrr::default();
+    hdwrr.set_rate(1);
+    hdwrr
+}
+
 fn assert_shares(sent: &[u64], weights: &[u32]) {
     let total: u64 = sent.iter().sum();
     let weight_sum: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
@@ -86,7 +92,7 @@ proptest! {
     #[test]
     fn never_starves(weights in prop::collection::vec(1u32..=16, 2..=12), seed: u64) {
         let mut random = Random(seed);
-        let mut hdwrr = Hdwrr::default();
+        let mut hdwrr = with_slices_of_one_packet();
         for (key, weight) in (0..).map(TenantKey).zip(&weights) {
             hdwrr.set_weight(key, *weight);
         }
@@ -150,17 +156,16 @@ fn coming_back_within_a_round_earns_nothing() {
 
 #[test]
 fn a_new_tenant_goes_first_for_one_quantum() {
-    let mut hdwrr = Hdwrr::default();
+    let mut hdwrr = with_slices_of_one_packet();
     for key in 10..20 {
         push(&mut hdwrr, TenantKey(key), Class::Bulk, 60_000);
     }
     for _ in 0..25 {
         slice_of(&mut hdwrr).unwrap();
     }
-    hdwrr.set_weight(A, 3);
     push(&mut hdwrr, A, Class::Live, 60_000);
     let first = slice_of(&mut hdwrr).unwrap();
-    assert_eq!((first.tenant, first.bytes), (A, 3600));
+    assert_eq!((first.tenant, first.bytes), (A, 1200));
     let mut before_next_turn = Vec::new();
     loop {
         let slice = slice_of(&mut hdwrr).unwrap();
@@ -175,7 +180,7 @@ fn a_new_tenant_goes_first_for_one_quantum() {
 
 #[test]
 fn idleness_leaves_neither_credit_nor_debt() {
-    let mut hdwrr = Hdwrr::default();
+    let mut hdwrr = with_slices_of_one_packet();
     for size in [1, 1199, 65_536] {
         push(&mut hdwrr, B, Class::Bulk, 65_536);
         push(&mut hdwrr, A, Class::Bulk, size);
@@ -224,7 +229,7 @@ fn a_lone_tenant_gets_whole_slices_and_owes_nothing_for_them() {
     assert_eq!(slice.bytes, 16 * 1024 - 65);
     push(&mut hdwrr, B, Class::Bulk, 65_536);
     let next: Vec<_> = (0..4).map(|_| slice_of(&mut hdwrr).unwrap()).map(|slice| (slice.tenant, slice.bytes)).collect();
-    assert_eq!(next, [(B, 1200), (A, 1200), (B, 1200), (A, 1200)]);
+    assert_eq!(next, [B, A, B, A].map(|tenant| (tenant, slice.bytes)));
 }
 
 #[test]

@@ -115,6 +115,22 @@ fn a_client_defers_a_limited_amount_over_all_its_sessions_and_is_then_refused() 
 }
 
 #[test]
+fn a_client_with_many_sessions_leaves_deferral_queues_to_other_clients() {
+    let (mut line, mut alice, _far) = Line::subscribed();
+    let mut sessions: Vec<_> = (0..70).map(|_| line.publisher("alice")).collect();
+    let mut other = line.publisher("carol");
+    line.publish_stalled(&mut alice, 30);
+    for session in &mut sessions {
+        session
+            .feed_at(&mut line.nodes[A], &publish(Some(Class::Bulk), None, "x.y", "", &[0; 20_000]), line.now)
+            .unwrap();
+    }
+    assert_eq!(sessions.iter().filter(|session| !session.effects.waits).count(), 31);
+    line.publish_numbered(&mut other, Class::Bulk, 1);
+    assert!(!other.effects.waits);
+}
+
+#[test]
 fn a_client_that_reconnects_stays_behind_its_deferred_messages() {
     let (mut line, mut alice, mut far) = Line::subscribed();
     let mut again = line.publisher("alice");

@@ -6,7 +6,7 @@ import { chartCard } from "./chart.js";
 import { byId, html, show } from "./dom.js";
 import { clock, duration } from "./format.js";
 import { mapCard } from "./map.js";
-import { sharesCard } from "./shares.js";
+import { linesCard, sharesCard } from "./shares.js";
 import { LENGTHS, tableCard, tableOf } from "./table.js";
 import { way } from "./trace.js";
 import { CHART_TITLES, HOLDER_COLUMNS, VIEWS } from "./views.js";
@@ -107,6 +107,7 @@ function render() {
     view === VIEWS[0] && figures(state.broker),
     charts.length > 0 && html("div", { class: columns > 1 ? "charts across" : "charts" }, ...charts),
     state.map && mapCard(state.map, state.broker.node, choice.find, width - CARD_FRAME),
+    state.table?.lines ? linesCard(state.table.lines) : null,
     state.table?.shares ? sharesCard(state.table.shares) : null,
     state.table?.holders ? tableCard("holders", "Clients with the highest usage", state.table.holders, HOLDER_COLUMNS) : null,
   );

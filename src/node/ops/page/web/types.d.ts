@@ -88,6 +88,7 @@ interface Table {
   holders?: Table;
   /** Only the table of edges has these. */
   shares?: Table;
+  lines?: Table;
 }
 
 /** Search, order and length of a table. */

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use glocal_core::mesh::reachability::Graph;
+use glocal_core::mesh::stated_path::StatedPath;
 
 use super::super::facts::{Mesh, Outage, OwnEdge};
 use super::View;
+use crate::config::EdgeConfig;
 use crate::control_queue::KnownEdge;
 use crate::edges::status::{ConnectionState, EdgeStatus};
 
@@ -51,12 +53,31 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
         let tenant = view.tenants.by_key(key)?.id();
         view.shows(tenant).then(|| (tenant.to_string(), outage(state)))
     });
+    let config = view.context.config();
+    let configured = config.edges.iter().find(|edge| edge.name == *status.edge().name());
+    let StatedPath { own, peer } = configured.map(|edge| edge.path).unwrap_or_default();
+    let filled_by = filled_by(view, status);
+    let link = view.context.shared.link(status.edge().key()).filter(|_| status.edge().is_up());
+    let is_peer_old = link.as_ref().is_some_and(|link| !link.inbox().with(|lanes| lanes.peer_grants()));
+    let mut sent_bytes_per_s = 0;
+    if filled_by.is_some()
+        && let Some(link) = link
+    {
+        let loads = link.inbox().with(|lanes| lanes.loads(|_| true, view.context.clock.now()));
+        sent_bytes_per_s = loads.values().map(|load| load.bytes_per_s).sum();
+    }
     OwnEdge {
         name: status.edge().name().to_string(),
         peer: status.edge().peer().to_string(),
         outage: Some(status.state()).filter(|state| !state.up).map(outage),
         failed: failed.collect(),
-        filled_by: filled_by(view, status),
+        filled_by,
+        sent_bytes_per_s,
+        is_window_capped: status.state().is_window_capped,
+        ignores_weights: configured.is_some_and(EdgeConfig::ignores_weights),
+        has_known_line: own.line.uplink_bits_per_s.or(peer.line.downlink_bits_per_s).is_some()
+            || configured.is_some_and(|edge| edge.has_own_line),
+        peer_ignores_line: is_peer_old && own.line.downlink_bits_per_s.or(peer.line.least_bits_per_s()).is_some(),
     }
 }
 

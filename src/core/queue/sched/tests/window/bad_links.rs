@@ -124,3 +124,29 @@ fn the_least_window_does_not_overrun_a_very_slow_link() {
     let seen = link.run(120);
     assert!(seen.percents[0] >= 95 && seen.dropped_percent <= 4, "{seen:?}");
 }
+
+// tier: complete
+#[test]
+fn many_bridges_do_not_overrun_the_buffer_of_their_line() {
+    for (bridges, kbits, buffer_ms, dropped_percent) in
+        [(12, 256, 300, 25), (12, 256, 1_000, 25), (100, 2_000, 100, 45)]
+    {
+        let mut link = Link::new(40);
+        link.rate = kbits * 125;
+        link.buffer_micros = buffer_ms * 1_000;
+        link.shake_hands();
+        for _ in 1..bridges {
+            link.add(Sender::bridge());
+            link.shake_hands();
+        }
+        link.run(30);
+        let seen = link.run(40);
+        assert!(seen.dropped_percent <= dropped_percent && seen.stall_micros < 15_000_000, "{bridges}: {seen:?}");
+    }
+}
+
+#[test]
+fn heavy_random_loss_without_a_queue_sets_no_cap() {
+    let seen = settled(40, |link| (link.rate, link.loss) = (250_000, 200)).run(30);
+    assert!(seen.percents[0] >= 65, "{seen:?}");
+}

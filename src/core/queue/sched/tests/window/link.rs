@@ -8,6 +8,7 @@ use crate::time::Time;
 
 const PACKET: u64 = 1_450;
 const STEP_MICROS: u64 = 250;
+const PROBE_MICROS: u64 = 1_000_000;
 
 pub(super) enum Sender {
     Bridge(Box<SendWindow>),
@@ -32,6 +33,13 @@ impl Sender {
         match self {
             Self::Bridge(window) => window.window(),
             Self::Cubic { window, .. } => window * PACKET / 1_000,
+        }
+    }
+
+    fn pause_micros(&self) -> u64 {
+        match self {
+            Self::Bridge(window) => window.pause_micros(),
+            Self::Cubic { .. } => 0,
         }
     }
 
@@ -74,6 +82,8 @@ struct Flow {
     packets: VecDeque<Packet>,
     /// Time from which pacing allows the next packet.
     paced: u64,
+    /// Time of the last acknowledgement.
+    acknowledged: u64,
 }
 
 pub(super) struct Link {
@@ -100,6 +110,8 @@ pub(super) struct Seen {
     pub(super) wait_micros: u64,
     /// Packets of a hundred that found the buffer full.
     pub(super) dropped_percent: u64,
+    /// Longest time in which a flow has got no acknowledgement.
+    pub(super) stall_micros: u64,
 }
 
 impl Link {
@@ -121,7 +133,7 @@ impl Link {
     }
 
     pub(super) fn add(&mut self, sender: Sender) {
-        self.flows.push(Flow { sender, packets: VecDeque::new(), paced: 0 });
+        self.flows.push(Flow { sender, packets: VecDeque::new(), paced: 0, acknowledged: self.now });
     }
 
     pub(super) fn remove_last(&mut self) {
@@ -131,6 +143,13 @@ impl Link {
     pub(super) fn configure(&mut self, rate: u64) {
         if let Sender::Bridge(window) = &mut self.flows[0].sender {
             window.set_rate(Some(rate));
+        }
+    }
+
+    /// Lets the last bridge measure the idle path, as its handshake does.
+    pub(super) fn shake_hands(&mut self) {
+        if let Some(Flow { sender: Sender::Bridge(window), .. }) = self.flows.last_mut() {
+            window.on_delivered(Delivered { bytes: 50, rtt_micros: self.rtt_micros, limited: true }, Time(self.now));
         }
     }
 
@@ -150,12 +169,14 @@ impl Link {
     pub(super) fn run(&mut self, seconds: u64) -> Seen {
         let mut delivered = vec![0; self.flows.len()];
         let mut waits = Vec::new();
+        let mut stall_micros = 0;
         let end = self.now + seconds * 1_000_000;
         while self.now < end {
             self.now += STEP_MICROS;
             for (place, bytes) in delivered.iter_mut().enumerate() {
                 *bytes += self.acknowledge(place);
                 self.send(place, &mut waits);
+                stall_micros = stall_micros.max(self.now - self.flows[place].acknowledged);
             }
         }
         let sent = waits.len();
@@ -165,6 +186,7 @@ impl Link {
             percents: delivered.iter().map(|bytes| bytes * 100 / seconds / self.rate).collect(),
             wait_micros: waits.get(waits.len() * 99 / 100).copied().unwrap_or(0),
             dropped_percent: ((sent - waits.len()) * 100 / sent.max(1)) as u64,
+            stall_micros,
         }
     }
 
@@ -174,7 +196,10 @@ impl Link {
         while flow.packets.front().is_some_and(|packet| packet.known <= self.now) {
             let packet = flow.packets.pop_front().unwrap();
             flow.sender.on_packet(&packet, self.now);
-            bytes += if packet.is_lost { 0 } else { PACKET };
+            if !packet.is_lost {
+                bytes += PACKET;
+                flow.acknowledged = self.now;
+            }
         }
         bytes
     }
@@ -185,6 +210,13 @@ impl Link {
         while flow.paced <= self.now && (flow.packets.len() as u64 + 1) * PACKET <= flow.sender.window() {
             let gap = PACKET * self.rtt_micros * 2 / 3 / flow.sender.window();
             flow.paced = flow.paced.max(self.now.saturating_sub(4 * gap)) + gap;
+            // Without acknowledgements, QUIC declares nothing lost, and only sends pairs of probes with a growing timeout.
+            let silent_micros = self.now - flow.acknowledged;
+            let backoff_micros = if silent_micros > PROBE_MICROS { silent_micros / 4 } else { 0 };
+            let pause_micros = flow.sender.pause_micros().max(backoff_micros);
+            if pause_micros > 0 {
+                flow.paced = self.now + pause_micros * (75 + self.random.next() % 50) / 100;
+            }
             let wait = self.free_at.saturating_sub(self.now);
             let is_dropped = wait > self.buffer_micros;
             if !is_dropped {

@@ -1,0 +1,123 @@
+//! Decides which frames enter the queues of an edge. A flood must never keep another tenant's frames out.
+//!
+//! The limit for all lanes is a threshold, which the tenants with a place share by weight. A frame enters if, before it
+//! is counted, one of these conditions holds:
+//!
+//! - The edge is below the threshold.
+//! - The tenant is below its part.
+//! - The lane is nearly empty.
+//!
+//! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise a `live` frame displaces
+//! as many bytes of its own lane, and the other classes refuse the frame.
+//!
+//! The tenant's memory account bounds the frames beyond the threshold. The peer's memory for unfinished frames bounds the
+//! large ones too, because the peer would close the bridge.
+
+use super::super::classes::Pressure;
+use super::super::{Drops, Pushed, QueuedFrame};
+use super::{Flow, Hdwrr};
+use crate::keys::TenantKey;
+use crate::limits::{EDGE_UNFINISHED_BYTES_MAX, MEMORY_STEP_BYTES};
+use crate::name::Class;
+use crate::time::Time;
+
+/// Size below which a lane is nearly empty, and up to which a frame is small, in bytes.
+const SMALL_BYTES: usize = MEMORY_STEP_BYTES;
+
+impl Hdwrr {
+    /// Queues a frame. The result contains drops in its own lane. Drops in the tenant's other lanes are added to `drops`.
+    pub fn push(
+        &mut self,
+        tenant: TenantKey,
+        class: Class,
+        frame: QueuedFrame,
+        now: Time,
+        drops: &mut Drops,
+    ) -> Pushed {
+        if frame.is_empty() {
+            return Pushed::Queued;
+        }
+        if !self.flows.contains_key(&tenant) {
+            self.add_flow(tenant);
+        }
+        let pushed = self.push_to_flow(tenant, class, frame, now, drops);
+        self.update(tenant);
+        if !self.resting.is_empty() {
+            self.end_early_rest(tenant, now);
+        }
+        pushed
+    }
+
+    /// Returns true if `held` bytes are at least the tenant's part of the threshold.
+    pub(super) fn reaches_part(&self, flow: &Flow, held: usize) -> bool {
+        held as u128 * u128::from(self.part_sum) >= self.config.held_bytes_max as u128 * u128::from(flow.part)
+    }
+
+    fn push_to_flow(
+        &mut self,
+        tenant: TenantKey,
+        class: Class,
+        mut frame: QueuedFrame,
+        now: Time,
+        drops: &mut Drops,
+    ) -> Pushed {
+        let is_full = self.sums.held >= self.config.held_bytes_max;
+        let may_enter = !is_full || self.may_exceed(tenant, class, &frame);
+        let Some(flow) = self.flows.get_mut(&tenant) else { return Pushed::DroppedNewest };
+        let config = &self.config.classes;
+
+        // Below the threshold, an empty queue takes any one frame, so that a tenant without memory never stalls.
+        let needs_memory = is_full || flow.held > 0;
+        self.is_short = needs_memory && flow.is_short_of(&frame, tenant, self.pool.as_ref());
+        if self.is_short && !(may_enter && flow.displace_lossy(tenant, class, &frame, is_full, drops)) {
+            return flow.lanes.push_in_place(config, class, frame, now);
+        }
+
+        let lane_held = flow.lanes.lane(class).held();
+        if class == Class::Live {
+            flow.backpressure.pushed(lane_held, frame.held(), config.lane_max(class), now);
+        }
+        // The limit of a reliable lane is a threshold too. Small frames would otherwise keep a large one out.
+        if class.is_reliable() && may_enter && frame.len() > SMALL_BYTES && lane_held < config.lane_max(class) {
+            frame.admitted = true;
+        }
+        let excess = if may_enter { 0 } else { frame.held() };
+        let pressure = Pressure { excess, is_short: self.sums.held > self.config.held_bytes_max / 2 };
+        flow.lanes.push(config, class, frame, pressure, now)
+    }
+
+    /// Returns true if a frame may enter although the edge is full.
+    fn may_exceed(&self, tenant: TenantKey, class: Class, frame: &QueuedFrame) -> bool {
+        // Lossy floods leave half of the peer's memory to reliable frames.
+        let unfinished_max = EDGE_UNFINISHED_BYTES_MAX / if class.is_reliable() { 1 } else { 2 };
+        if frame.len() > SMALL_BYTES && self.sums.held + self.sums.begun + frame.len() > unfinished_max {
+            return false;
+        }
+        let Some(flow) = self.flows.get(&tenant) else { return false };
+        flow.lanes.lane(class).held() < SMALL_BYTES || !self.reaches_part(flow, flow.held)
+    }
+}
+
+impl Flow {
+    /// Frees memory for a reliable frame by dropping the tenant's own lossy frames. Returns true if the frame may enter.
+    ///
+    /// The tenant's own flood would otherwise take each byte as soon as it is free.
+    fn displace_lossy(
+        &mut self,
+        tenant: TenantKey,
+        class: Class,
+        frame: &QueuedFrame,
+        is_edge_full: bool,
+        drops: &mut Drops,
+    ) -> bool {
+        let reliable = self.lanes.lane(Class::Ctrl).held() + self.lanes.lane(Class::Bulk).held();
+        let lossy = self.held - reliable;
+        // The frame may be larger than all that it displaces only where an empty queue would take it.
+        let fits = lossy >= frame.held() || (!is_edge_full && reliable < SMALL_BYTES);
+        if !class.is_reliable() || lossy <= self.lanes.lane(class).held() || !fits {
+            return false;
+        }
+        self.lanes.shed(self.held.saturating_sub(frame.held()), Some(tenant), drops);
+        true
+    }
+}

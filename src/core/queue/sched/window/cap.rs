@@ -1,0 +1,113 @@
+//! Lowers the send window below its floor when many bridges overflow the buffer of one link.
+//!
+//! Each bridge keeps a few packets in flight, however slow its path is. A dozen bridges together can exceed what a thin link
+//! and its buffer hold, and then lose most of their packets. The cap ends that by additive increase and multiplicative
+//! decrease, as TCP Reno does, but continues below one packet. The writer then pauses between its packets.
+//!
+//! Random loss on a radio link must not lower the window, so losses count only while the path has a queue.
+
+use crate::time::Time;
+
+/// Divisor of a packet that gives the least cap, and the increase for each packet that has met a queue.
+const PACKET_PARTS: u64 = 32;
+/// Number of losses among the latest 32 packets that sets the cap.
+const LOSSES_MIN: u32 = 5;
+/// Largest window that gets a cap, in packets. A larger one has room to shrink by the ordinary rules.
+const WINDOW_PACKETS_MAX: u64 = 32;
+/// Half of the time over which the least round trip shows a queue, in microseconds.
+const PERIOD_MICROS: u64 = 1_000_000;
+/// Shortest delay that is a queue, in microseconds. A quarter of the round trip is added to it.
+const QUEUE_MICROS_MIN: u64 = 5_000;
+/// Longest pause between two packets, in microseconds. Even a small share then keeps a bridge useful.
+const PAUSE_MICROS_MAX: u64 = 3_200_000;
+
+/// Cap of one connection, and the signs of congestion that set it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cap {
+    /// The cap, or `None` while the ordinary window applies.
+    bytes: Option<u64>,
+    /// One bit for each of the latest packets, which is set if the packet was lost.
+    losses: u32,
+    /// Acknowledged and lost bytes that do not make a whole packet yet.
+    acknowledged_bytes: u64,
+    lost_bytes: u64,
+    /// Least round trip of the connection. The window's own estimate is no use, because it adopts a standing queue.
+    least_micros: Option<u64>,
+    /// Least round trips of the previous period and of the current one.
+    recent_micros: [u64; 2],
+    period_ends: Time,
+    /// Latest round trip, and the time of its measurement.
+    rtt_micros: u64,
+    now: Time,
+    /// Time before which the cap is not halved again.
+    halves_at: Time,
+}
+
+impl Cap {
+    pub(super) const fn bytes(&self) -> Option<u64> {
+        self.bytes
+    }
+
+    /// Returns the pause after each full packet, in microseconds. It is zero unless the cap is below one packet.
+    pub(super) fn pause_micros(&self, packet_bytes: u64) -> u64 {
+        match self.bytes {
+            Some(bytes) if bytes < packet_bytes => {
+                (self.rtt_micros.saturating_mul(packet_bytes) / bytes.max(1)).min(PAUSE_MICROS_MAX)
+            }
+            _ => 0,
+        }
+    }
+
+    /// Notes the round trip of an acknowledgement.
+    pub(super) fn on_round_trip(&mut self, micros: u64, now: Time) {
+        let [_, current] = self.recent_micros;
+        if now >= self.period_ends {
+            let is_recent = self.least_micros.is_some() && now < self.period_ends.plus_micros(PERIOD_MICROS);
+            self.recent_micros = [if is_recent { current } else { micros }, micros];
+            self.period_ends = now.plus_micros(PERIOD_MICROS);
+        }
+        let [_, current] = &mut self.recent_micros;
+        *current = micros.min(*current);
+        self.least_micros = Some(self.least_micros.map_or(micros, |least| least.min(micros)));
+        self.rtt_micros = micros;
+        self.now = now;
+    }
+
+    /// Raises the cap for acknowledged bytes, and removes it when it exceeds the ordinary window.
+    pub(super) fn on_acknowledged(&mut self, bytes: u64, packet_bytes: u64, window_bytes: u64) {
+        let packets = take_packets(&mut self.acknowledged_bytes, bytes, packet_bytes);
+        self.losses = self.losses.unbounded_shl(packets);
+        if let Some(cap) = self.bytes {
+            let raised = cap + if self.has_queue() { bytes / PACKET_PARTS } else { bytes / 2 };
+            self.bytes = (raised <= window_bytes).then_some(raised);
+        }
+    }
+
+    /// Sets or halves the cap for lost bytes, if the path has a queue.
+    pub(super) fn on_lost(&mut self, bytes: u64, packet_bytes: u64, window_bytes: u64) {
+        let packets = take_packets(&mut self.lost_bytes, bytes, packet_bytes);
+        self.losses = self.losses.unbounded_shl(packets) | !u32::MAX.unbounded_shl(packets);
+        if packets == 0 || !self.has_queue() || self.now < self.halves_at {
+            return;
+        }
+        let is_overflowing =
+            self.losses.count_ones() >= LOSSES_MIN && window_bytes <= WINDOW_PACKETS_MAX * packet_bytes;
+        if self.bytes.is_some() || is_overflowing {
+            let before = self.bytes.unwrap_or(window_bytes);
+            self.bytes = Some((before / 2).max(packet_bytes / PACKET_PARTS));
+            self.halves_at = self.now.plus_micros(self.rtt_micros);
+        }
+    }
+
+    fn has_queue(&self) -> bool {
+        let [previous, current] = self.recent_micros;
+        self.least_micros.is_some_and(|least| previous.min(current) > least + least / 4 + QUEUE_MICROS_MIN)
+    }
+}
+
+/// Adds `bytes` to a remainder, and removes the whole packets from it. Returns their number.
+fn take_packets(remainder: &mut u64, bytes: u64, packet_bytes: u64) -> u32 {
+    let total = remainder.saturating_add(bytes);
+    *remainder = total % packet_bytes;
+    u32::try_from(total / packet_bytes).unwrap_or(u32::MAX)
+}

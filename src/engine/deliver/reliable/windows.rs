@@ -1,0 +1,68 @@
+//! Decides for which send windows a reliable message waits.
+//!
+//! A message waits for the window of each target that responds. An outage of one target must not stop the messages for the
+//! others, so its copies are kept beyond its window while the tenant has spare memory. A message that has no other receiver
+//! still waits, because its publisher then loses nothing by backpressure.
+
+use std::sync::Arc;
+
+use glocal_core::delivery::reliable::outgoing::Outgoing;
+use glocal_core::limits::RELIABLE_KEPT_BYTES_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+use smallvec::SmallVec;
+
+use crate::shared::Shared;
+use crate::shared::flows::{Flow, StoredMessage, Waiting};
+
+/// Attempt of one publisher to get room in the windows of a flow.
+pub(crate) struct WindowTurn<'t> {
+    pub(crate) shared: &'t Shared,
+    pub(crate) tenant: &'t Tenant,
+    pub(crate) flow: &'t Flow,
+    /// Number under which the publisher waits.
+    pub(crate) publisher: u64,
+    pub(crate) now: Time,
+}
+
+impl WindowTurn<'_> {
+    /// Returns true if a message of `bytes` for `targets` may be accepted now. Otherwise the publisher has a place in the
+    /// queue of each full window. `has_sessions` is true if sessions here get the message too.
+    pub(crate) fn take(
+        &self,
+        outgoing: &mut Outgoing<Arc<StoredMessage>, Waiting>,
+        targets: &[BrokerIndex],
+        has_sessions: impl FnOnce() -> bool,
+        bytes: usize,
+    ) -> bool {
+        if outgoing.take_turn(self.publisher, targets.iter().copied(), bytes, self.now) {
+            return true;
+        }
+        let (responding, silent): (SmallVec<[_; 4]>, SmallVec<[_; 4]>) =
+            targets.iter().copied().partition(|target| responds(self.shared, self.tenant, *target));
+        if silent.is_empty() || (responding.is_empty() && !has_sessions()) {
+            return false;
+        }
+        let has_spare_memory = self.flow.budget.used() + bytes <= spare_bytes(self.tenant);
+        if !has_spare_memory || !outgoing.take_turn(self.publisher, responding, bytes, self.now) {
+            return false;
+        }
+        for target in silent {
+            outgoing.overdraw(target, self.publisher, bytes);
+        }
+        true
+    }
+}
+
+/// Returns true if a broker has a route on which no edge is silent.
+pub(crate) fn responds(shared: &Shared, tenant: &Tenant, target: BrokerIndex) -> bool {
+    let table = tenant.table();
+    let first_link = table.routes().hop(target).and_then(|hop| shared.link(hop.edge.key()));
+    first_link.is_some_and(|link| !link.is_silent()) && !shared.reliable.silenced.read().contains(&target)
+}
+
+/// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep up.
+pub(crate) fn spare_bytes(tenant: &Tenant) -> usize {
+    (RELIABLE_KEPT_BYTES_MAX / 4).min(tenant.memory().messages_max() / 8)
+}

@@ -1,0 +1,153 @@
+//! Connects the edges of a broker to its *line*, the link of a stated rate that they share.
+//!
+//! Each direction has one [`Line`] scheduler. The lanes of this broker request credit on the uplink. The lanes of its peers
+//! request credit on the downlink, with frames on the control streams. One task for each direction issues the grants.
+//!
+//! A task may lock a line while it holds an edge, but never an edge while it holds a line.
+
+use std::collections::BTreeMap;
+use std::task::{Context, Poll};
+
+use glocal_core::keys::TenantKey;
+use glocal_core::mesh::edge::EdgeKey;
+use glocal_core::queue::inbox::{Inbox, Lanes};
+use glocal_core::queue::sched::{Direction, LaneCredit, Line, Weights};
+use glocal_core::tenant::Tenants;
+use glocal_core::time::Time;
+
+use super::Shared;
+use super::link::meter::Meter;
+
+/// Maximum number of grants under one lock of a line.
+const GRANTS_AT_ONCE_MAX: usize = 256;
+
+/// Both directions of a broker's line.
+#[derive(Debug)]
+pub struct Lines([Inbox<MeteredLine>; 2]);
+
+#[derive(Debug, Default)]
+struct MeteredLine {
+    line: Line,
+    /// Granted bytes of each tenant.
+    granted: Meter,
+    /// Bytes on the wire, as those of the one tenant [`ALL_TENANTS`].
+    wire: Meter,
+}
+
+const ALL_TENANTS: TenantKey = TenantKey(0);
+
+impl Lanes for MeteredLine {
+    fn is_empty(&self) -> bool {
+        self.line.is_empty()
+    }
+}
+
+/// Recent load of one direction of a line.
+#[derive(Clone, Debug)]
+pub struct LineLoad {
+    /// Stated rate in bytes per second.
+    pub rate: u64,
+    /// Rate of all packets with their headers, in bytes per second.
+    pub wire_bytes_per_s: u64,
+    /// Granted bytes per second, with packet headers, of each tenant that has had a recent grant.
+    pub tenants: BTreeMap<TenantKey, u64>,
+}
+
+impl Default for Lines {
+    fn default() -> Self {
+        Self(Direction::ALL.map(|_| Inbox::new(MeteredLine::default())))
+    }
+}
+
+impl Lines {
+    /// Sets the rate of a direction in bytes per second. Without a rate, all requests are granted at once.
+    pub fn set_rate(&self, direction: Direction, bytes_per_s: Option<u64>, now: Time) {
+        self.of(direction).with(|state| state.line.set_rate(bytes_per_s, now));
+    }
+
+    /// Returns the load of a direction, or `None` if it has no stated rate.
+    pub fn load(&self, direction: Direction) -> Option<LineLoad> {
+        self.of(direction).with(|state| {
+            let rate = state.line.rate()?;
+            let wire_bytes_per_s = state.wire.loads(|_| true).values().map(|load| load.bytes_per_s).sum();
+            let loads = state.granted.loads(|_| true).into_iter();
+            let tenants = loads.map(|(tenant, load)| (tenant, load.bytes_per_s)).collect();
+            Some(LineLoad { rate, wire_bytes_per_s, tenants })
+        })
+    }
+
+    /// Waits until a direction has requests. Only one task may wait for each direction.
+    pub fn poll_requests(&self, direction: Direction, cx: &Context<'_>) -> Poll<()> {
+        self.of(direction).poll_until(cx, |state| !state.is_empty())
+    }
+
+    pub(crate) fn request(&self, direction: Direction, edge: EdgeKey, credit: LaneCredit) {
+        self.of(direction).push_batch(|state| state.line.request(edge, credit));
+    }
+
+    /// See [`Line::report`].
+    pub(crate) fn report(&self, direction: Direction, wire_bytes: u64, now: Time) {
+        self.of(direction).with(|state| {
+            state.line.report(wire_bytes, now);
+            state.wire.count_sent(ALL_TENANTS, wire_bytes, 0);
+        });
+    }
+
+    /// Forgets the requests of an edge whose bridge has ended.
+    pub(crate) fn forget_edge(&self, edge: EdgeKey) {
+        for line in &self.0 {
+            line.with(|state| state.line.forget_edge(edge));
+        }
+    }
+
+    /// See [`Line::forgive_debts`].
+    pub(crate) fn forgive_debts(&self) {
+        for line in &self.0 {
+            line.with(|state| state.line.forgive_debts());
+        }
+    }
+
+    /// Samples the rates. Must be called about once a second.
+    pub(crate) fn sample(&self, now: Time) {
+        for line in &self.0 {
+            line.with(|state| {
+                state.granted.sample(now);
+                state.wire.sample(now);
+            });
+        }
+    }
+
+    const fn of(&self, direction: Direction) -> &Inbox<MeteredLine> {
+        direction.of(&self.0)
+    }
+}
+
+/// Issues the grants of one direction that are due. Returns the time of the next call, or `None` if nothing is requested.
+pub fn grant(shared: &Shared, direction: Direction, now: Time) -> Option<Time> {
+    let tenants = shared.tenants();
+    let mut grants = Vec::new();
+    let ready_at = shared.lines.of(direction).with(|state| {
+        while grants.len() < GRANTS_AT_ONCE_MAX
+            && let Some((edge, credit)) = state.line.grant(now, |tenant| weights_of(&tenants, tenant))
+        {
+            state.granted.count_sent(credit.tenant, credit.wire_bytes() as u64, 0);
+            grants.push((edge, credit));
+        }
+        state.line.ready_at(now)
+    });
+    for (edge, credit) in grants {
+        let Some(link) = shared.link(edge) else { continue };
+        match direction {
+            Direction::Uplink => link.inbox().push_batch(|lanes| lanes.sched_mut().grant(direction, credit, now)),
+            Direction::Downlink => link.credit_frames().push_batch(|frames| frames.grant(credit)),
+        };
+    }
+    ready_at
+}
+
+/// Returns the weights of a tenant. One that was removed since its request has the least ones.
+fn weights_of(tenants: &Tenants, key: TenantKey) -> Weights {
+    let Some(tenant) = tenants.by_key(key.own()) else { return Weights { tenant: 1, classes: [1; 4] } };
+    let section = tenant.section();
+    Weights { tenant: section.weight, classes: section.terms.class_weights }
+}

@@ -1,0 +1,212 @@
+//! Passes the requests and grants of one edge between its lanes, this broker's [lines](crate::shared::lines) and the peer.
+//!
+//! Both ends learn from the bundle which lines an edge passes, and may disagree while a change spreads. That stalls no lane:
+//! a broker answers every request, and charges traffic without a grant to its line afterwards.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::LINE_CREDITS_MAX;
+use glocal_core::name::Class;
+use glocal_core::queue::inbox::Lanes;
+use glocal_core::queue::sched::{CreditWindow, Direction, LaneCredit};
+use glocal_core::tenant::Tenants;
+use glocal_core::time::Time;
+use glocal_wire::control::{Control, LineCredit, LineGrant, LineRequest};
+
+use super::{EdgeLanes, Link};
+use crate::message::encoder::append;
+use crate::shared::Shared;
+
+/// Stated rates of the lines that one edge passes, in bytes per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LineRates {
+    /// Uplink of this broker.
+    pub uplink: Option<u64>,
+    /// Downlink of this broker.
+    pub downlink: Option<u64>,
+    /// Downlink of the peer.
+    pub peer_downlink: Option<u64>,
+}
+
+/// Lines of one edge, and the state of its bridge that matters to them.
+#[derive(Debug, Default)]
+pub(super) struct EdgeLines {
+    rates: LineRates,
+    /// True if the peer of the present or last bridge reads requests.
+    peer_grants: bool,
+    rtt_micros: u64,
+}
+
+/// Traffic of one connection since its last report.
+#[derive(Clone, Copy, Debug)]
+pub struct WireReport {
+    /// Sent bytes, with all headers.
+    pub sent_bytes: u64,
+    /// Received bytes, with all headers.
+    pub received_bytes: u64,
+    /// Smoothed round-trip time.
+    pub rtt_micros: u64,
+}
+
+/// Requests and grants that wait for the control stream. Those of one lane are added up, which bounds the queue.
+#[derive(Debug, Default)]
+pub struct CreditFrames {
+    requests: BTreeMap<(TenantKey, Class), usize>,
+    grants: BTreeMap<(TenantKey, Class), usize>,
+}
+
+impl Lanes for CreditFrames {
+    fn is_empty(&self) -> bool {
+        self.requests.is_empty() && self.grants.is_empty()
+    }
+}
+
+impl CreditFrames {
+    /// Removes and returns all frames.
+    pub fn take(&mut self, tenants: &Tenants) -> Vec<Bytes> {
+        let Self { requests, grants } = std::mem::take(self);
+        let mut frames = Vec::new();
+        for lanes in to_wire(grants, tenants).chunks(LINE_CREDITS_MAX) {
+            frames.push(encode(&LineGrant { lanes: lanes.to_vec() }.into()));
+        }
+        for lanes in to_wire(requests, tenants).chunks(LINE_CREDITS_MAX) {
+            frames.push(encode(&LineRequest { lanes: lanes.to_vec() }.into()));
+        }
+        frames
+    }
+
+    pub(crate) fn grant(&mut self, credit: LaneCredit) {
+        add(&mut self.grants, credit);
+    }
+}
+
+impl EdgeLanes {
+    /// Sets the lines that the edge passes. The caller must wake the drainer.
+    pub fn set_line_rates(&mut self, rates: LineRates) {
+        self.lines.rates = rates;
+        self.fit_credit_windows();
+    }
+
+    /// Returns the rates of the lines that the edge passes.
+    pub const fn line_rates(&self) -> LineRates {
+        self.lines.rates
+    }
+
+    /// Notes whether the peer of a new bridge reads requests for credit.
+    pub fn set_peer_grants(&mut self, peer_grants: bool) {
+        self.lines.peer_grants = peer_grants;
+        self.fit_credit_windows();
+    }
+
+    /// Returns true if the peer of the present or last bridge observes the rates of lines.
+    pub const fn peer_grants(&self) -> bool {
+        self.lines.peer_grants
+    }
+
+    fn fit_credit_windows(&mut self) {
+        let EdgeLines { rates, peer_grants, rtt_micros } = self.lines;
+        self.sched.set_credit_window(Direction::Uplink, rates.uplink.map(CreditWindow::of_uplink));
+        let downlink = if peer_grants { rates.peer_downlink } else { None };
+        let window = downlink.map(|rate| CreditWindow::of_downlink(rate, rtt_micros));
+        self.sched.set_credit_window(Direction::Downlink, window);
+    }
+}
+
+impl Link {
+    /// Passes the new requests of `lanes`, which are those of this link, to their lines.
+    pub(crate) fn request_credit(&self, lanes: &mut EdgeLanes, shared: &Shared) {
+        for (direction, credit) in lanes.sched.take_requests() {
+            match direction {
+                Direction::Uplink => shared.lines.request(direction, self.edge.key(), credit),
+                Direction::Downlink => _ = self.credit_frames.push_batch(|frames| add(&mut frames.requests, credit)),
+            }
+        }
+    }
+
+    /// Handles a frame of the peer's control stream. Returns the frame if it is neither a request nor a grant.
+    pub fn on_credit_frame(&self, frame: Control, shared: &Shared, now: Time) -> Option<Control> {
+        match frame {
+            Control::LineRequest(request) => self.on_request(&request, shared),
+            Control::LineGrant(grant) => {
+                let credits = self.of_wire(&grant.lanes, shared);
+                self.inbox.push_batch(|lanes| {
+                    for credit in credits {
+                        lanes.sched.grant(Direction::Downlink, credit, now);
+                    }
+                });
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Charges the traffic of one of the edge's connections to the edge's rate and to this broker's line.
+    pub fn report(&self, report: WireReport, shared: &Shared, now: Time) {
+        let rates = self.inbox.with(|lanes| {
+            lanes.sched.report(report.sent_bytes, now);
+            lanes.lines.rtt_micros = report.rtt_micros;
+            lanes.fit_credit_windows();
+            lanes.lines.rates
+        });
+        if rates.uplink.is_some() {
+            shared.lines.report(Direction::Uplink, report.sent_bytes, now);
+        }
+        if rates.downlink.is_some() {
+            shared.lines.report(Direction::Downlink, report.received_bytes, now);
+        }
+    }
+
+    /// Forgets the requests and grants of a bridge that has ended.
+    pub(crate) fn forget_credit(&self, shared: &Shared) {
+        shared.lines.forget_edge(self.edge.key());
+        self.credit_frames.with(std::mem::take);
+    }
+
+    fn on_request(&self, request: &LineRequest, shared: &Shared) {
+        let is_on_line = self.inbox.with(|lanes| lanes.lines.rates.downlink.is_some());
+        for credit in self.of_wire(&request.lanes, shared) {
+            if is_on_line {
+                shared.lines.request(Direction::Downlink, self.edge.key(), credit);
+            } else {
+                self.credit_frames.push_batch(|frames| frames.grant(credit));
+            }
+        }
+    }
+
+    /// Returns the credits of the tenants that the edge carries. The peer resets the lanes of any other tenant, and must
+    /// not learn whether that tenant exists.
+    fn of_wire(&self, lanes: &[LineCredit], shared: &Shared) -> Vec<LaneCredit> {
+        let of_wire = |lane: &LineCredit| {
+            let key = shared.tenant(&lane.tenant)?.key();
+            let tenant = if lane.is_granted { key.granted() } else { key };
+            let credit = LaneCredit { tenant, class: Class::from_code(lane.class)?, bytes: lane.bytes as usize };
+            self.edge.may_receive(key).then_some(credit)
+        };
+        lanes.iter().filter_map(of_wire).collect()
+    }
+}
+
+fn add(sums: &mut BTreeMap<(TenantKey, Class), usize>, LaneCredit { tenant, class, bytes }: LaneCredit) {
+    let sum = sums.entry((tenant, class)).or_default();
+    *sum = sum.saturating_add(bytes);
+}
+
+fn encode(control: &Control) -> Bytes {
+    let mut frame = BytesMut::new();
+    append(&mut frame, control);
+    frame.freeze()
+}
+
+fn to_wire(sums: BTreeMap<(TenantKey, Class), usize>, tenants: &Tenants) -> Vec<LineCredit> {
+    let to_wire = |((key, class), bytes): ((TenantKey, Class), usize)| {
+        Some(LineCredit {
+            tenant: tenants.by_key(key)?.id().to_string(),
+            is_granted: key.is_granted(),
+            class: class.code(),
+            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+        })
+    };
+    sums.into_iter().filter_map(to_wire).collect()
+}

@@ -1,0 +1,45 @@
+//! The rates of the line that a broker's edges share, in the plan.
+
+use std::collections::BTreeSet;
+
+use glocal_core::access::bundle::{LineRate, StatedLines};
+use glocal_core::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
+use glocal_core::name::NodeId;
+use glocal_settings::Reader;
+
+use super::{EdgePlan, Plan};
+
+pub(super) fn read_line(table: &Reader<'_>) -> LineRate {
+    let rate = |key| table.bit_rate(key, EDGE_RATE_BITS_MIN..=EDGE_RATE_BITS_MAX);
+    LineRate { uplink_bits_per_s: rate("uplink_rate"), downlink_bits_per_s: rate("downlink_rate") }
+}
+
+impl Plan {
+    /// Returns the lines of the ends of all edges that carry a tenant.
+    #[must_use]
+    pub fn lines(&self) -> StatedLines {
+        self.lines_of(|edge| !edge.tenants.is_empty())
+    }
+
+    /// Returns the lines of the ends of the wanted edges.
+    pub(crate) fn lines_of(&self, is_wanted: impl Fn(&EdgePlan) -> bool) -> StatedLines {
+        let mut lines = StatedLines::default();
+        let mut ends = BTreeSet::new();
+        for edge in self.edges.iter().filter(|edge| is_wanted(edge)) {
+            ends.extend([&edge.dial, &edge.accept]);
+            if edge.has_own_line {
+                lines.own_edges.insert(edge.name.clone());
+            }
+        }
+        let stated = self.nodes.iter().filter(|node| node.line != LineRate::default() && ends.contains(&node.id));
+        lines.rates = stated.map(|node| (node.id.clone(), node.line)).collect();
+        lines
+    }
+}
+
+/// Returns the brokers whose line gets a new or changed rate.
+#[must_use]
+pub fn brokers_with_new_lines<'l>(before: &StatedLines, after: &'l StatedLines) -> BTreeSet<&'l NodeId> {
+    let changed = after.rates.iter().filter(|(broker, rate)| before.rates.get(*broker) != Some(*rate));
+    changed.map(|(broker, _)| broker).collect()
+}

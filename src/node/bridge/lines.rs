@@ -1,0 +1,37 @@
+//! Runs the tasks that issue the grants of this broker's line, one for each direction.
+
+use std::future::poll_fn;
+
+use glocal_core::queue::sched::Direction;
+use glocal_engine::shared::lines::grant;
+
+use crate::context::Context;
+use crate::os::fine_timer::FineTimer;
+
+/// Starts both tasks. They sleep while the plan states no line.
+pub(crate) fn start_lines(context: &Context) {
+    for direction in Direction::ALL {
+        let context = context.clone();
+        let tasks = context.tasks.clone();
+        let threads = context.bridges.threads.clone();
+        tasks.spawn_on(
+            async move { context.stop.run_until_cancelled(issue_grants(&context, direction)).await },
+            &threads,
+        );
+    }
+}
+
+async fn issue_grants(context: &Context, direction: Direction) {
+    // The timer needs a file descriptor, so a broker without a line never makes one.
+    let mut timer = None;
+    loop {
+        poll_fn(|cx| context.shared.lines.poll_requests(direction, cx)).await;
+        let now = context.clock.now();
+        match grant(&context.shared, direction, now) {
+            Some(next) if next > now => {
+                timer.get_or_insert_with(|| FineTimer::new(context.clock)).sleep_until(next).await
+            }
+            _ => tokio::task::yield_now().await,
+        }
+    }
+}

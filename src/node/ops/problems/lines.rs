@@ -1,0 +1,49 @@
+//! Finds the cases in which weights do not hold between the edges of a broker.
+
+use glocal_core::outcome::ClientNames;
+use glocal_core::text::BitRate;
+
+use super::facts::{Facts, OwnEdge};
+use super::mesh::level_of_congestion;
+use super::problem::{Level, Problem};
+use crate::controller::health::Reason;
+
+pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
+    unstated(facts).into_iter().chain(ignored(facts))
+}
+
+/// Returns a problem if several edges are full together, or if one of them loses as many packets as many bridges in one buffer do.
+fn unstated(facts: &Facts) -> Option<Problem> {
+    // The total rate would tell one tenant about the traffic of others.
+    if facts.is_for_one_tenant {
+        return None;
+    }
+    let is_suspect = |edge: &&OwnEdge| edge.filled_by.is_some() && !edge.has_known_line;
+    let full: Vec<_> = facts.mesh.own_edges.iter().filter(is_suspect).collect();
+    if full.len() < 2 && !full.iter().any(|edge| edge.is_window_capped) {
+        return None;
+    }
+    let full_ms = full.iter().filter_map(|edge| edge.filled_by.as_ref()).map(|(_, full_ms)| *full_ms).max()?;
+    let title = "Edges seem to share a full line";
+    let cause = "Weights do not hold between edges unless the plan states their line. Set uplink_rate and downlink_rate \
+                 on the [[node]] behind it, 5 % below its capacity. Set own_line on an edge that shares no line.";
+    let level = level_of_congestion(facts, full_ms);
+    let mut problem = Problem::new(level, Reason::LineUnstated, title, cause, facts.ask("edges"));
+    // The rate changes, so it stays out of the text that the controller gets.
+    let total = BitRate::measured(full.iter().map(|edge| edge.sent_bytes_per_s).sum());
+    let names: ClientNames = full.iter().map(|edge| edge.name.clone()).collect();
+    problem.cause.push_str(&format!(" This broker sends {total} in total on {names}."));
+    Some(problem.since(Some(full_ms / 1000)))
+}
+
+fn ignored(facts: &Facts) -> Option<Problem> {
+    let old = facts.mesh.own_edges.iter().filter(|edge| edge.peer_ignores_line);
+    let peers: ClientNames = old.map(|edge| edge.peer.clone()).collect();
+    if peers.is_empty() {
+        return None;
+    }
+    let title = format!("The stated line is ignored by {peers}");
+    let cause = "Releases before 0.11.0 send without regard to uplink_rate and downlink_rate, and can take three quarters \
+                 of a downlink. Upgrade these brokers.";
+    Some(Problem::new(Level::Warning, Reason::LineIgnored, title, cause, facts.ask("edges")))
+}

@@ -1,0 +1,77 @@
+//! Reports how the tenants share this broker's line, for `glocal edges`, the metrics and the dashboard.
+
+use std::collections::BTreeSet;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::queue::sched::Direction;
+use glocal_engine::shared::lines::LineLoad;
+
+use super::shares::IDLE_TENANTS_MAX;
+use crate::context::Context;
+use crate::ops::protocol::edges::{Line, LineShare};
+
+/// Returns the directions that have a stated rate. With `only`, the result has nothing about any other tenant.
+pub(in crate::ops) fn lines(context: &Context, only: Option<TenantKey>) -> Vec<Line> {
+    let stated = |direction| Some(line(context, direction, &context.shared.lines.load(direction)?, only));
+    Direction::ALL.into_iter().filter_map(stated).collect()
+}
+
+fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<TenantKey>) -> Line {
+    let mut edges = Vec::new();
+    let mut ignored_by = Vec::new();
+    let mut carried = BTreeSet::new();
+    for link in context.shared.links().iter().filter(|link| !link.edge().is_retired()) {
+        let (rates, peer_grants) = link.inbox().with(|lanes| (lanes.line_rates(), lanes.peer_grants()));
+        if direction.of(&[rates.uplink, rates.downlink]).is_none() {
+            continue;
+        }
+        let edge = link.edge();
+        edges.push(edge.name().to_string());
+        carried.extend(edge.effective().iter());
+        if direction == Direction::Downlink && edge.is_up() && !peer_grants {
+            ignored_by.push(edge.peer().to_string());
+        }
+    }
+    edges.sort_unstable();
+    ignored_by.sort_unstable();
+    Line {
+        direction: direction.as_str().to_owned(),
+        rate_bits_per_s: 8 * load.rate,
+        used_bits_per_s: only.is_none().then_some(8 * load.wire_bytes_per_s),
+        edges,
+        ignored_by,
+        shares: shares(context, load, &carried, only),
+    }
+}
+
+fn shares(
+    context: &Context,
+    load: &LineLoad,
+    carried: &BTreeSet<TenantKey>,
+    only: Option<TenantKey>,
+) -> Vec<LineShare> {
+    let all = context.shared.tenants();
+    let tenants: Vec<_> = carried.iter().filter_map(|key| all.by_key(*key)).collect();
+    let weight_sum: u128 = tenants.iter().map(|tenant| u128::from(tenant.section().weight)).sum();
+    let mut shares = Vec::new();
+    for tenant in &tenants {
+        let achieved = load.tenants.get(&tenant.key());
+        let is_listed = match only {
+            Some(only) => only == tenant.key(),
+            None => achieved.is_some() || tenants.len() <= IDLE_TENANTS_MAX,
+        };
+        if !is_listed {
+            continue;
+        }
+        let weight = tenant.section().weight;
+        let guaranteed = 8 * u128::from(load.rate) * u128::from(weight) / weight_sum.max(1);
+        shares.push(LineShare {
+            tenant: tenant.id().to_string(),
+            weight,
+            guaranteed_bits_per_s: u64::try_from(guaranteed).unwrap_or(u64::MAX),
+            achieved_bits_per_s: 8 * achieved.copied().unwrap_or(0),
+        });
+    }
+    shares.sort_by(|one, other| one.tenant.cmp(&other.tenant));
+    shares
+}
