@@ -40,6 +40,12 @@ impl Bandwidth {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
+    /// Appends `bytes` to the queue of a link that has no rounds. Returns the same as [`Self::send`].
+    pub(crate) fn enqueue(&mut self, bytes: usize, now: Time) -> u64 {
+        self.busy_until = self.busy_until.max(now);
+        self.send(bytes, now)
+    }
+
     /// Occupies the link with `bytes`. Returns the microseconds from `now` until the last of them has left.
     pub(crate) const fn send(&mut self, bytes: usize, now: Time) -> u64 {
         self.busy_until = self.busy_until.plus_micros((bytes as u64 * 1_000_000).div_ceil(self.bytes_per_s));

@@ -134,8 +134,12 @@ pub(crate) fn incoming(shared: &Arc<Shared>, link: &Link) -> Option<Arc<Incoming
 }
 
 /// Decodes a frame of a bridge's control stream.
-pub(crate) fn link_message(frame: &[u8]) -> Option<LinkMessage> {
+pub(crate) fn decode_control(frame: &[u8]) -> Option<Control> {
     let (kind, body) = frame.get(4).zip(frame.get(CONTROL_HEAD_BYTES..))?;
-    let control = Control::decode(*kind, body, CONTROL_BYTES_MAX).ok()??;
-    link_state::from_wire(control).ok()?.ok()
+    Control::decode(*kind, body, CONTROL_BYTES_MAX).ok()?
+}
+
+/// Decodes such a frame if it has link state.
+pub(crate) fn link_message(frame: &[u8]) -> Option<LinkMessage> {
+    link_state::from_wire(decode_control(frame)?).ok()?.ok()
 }

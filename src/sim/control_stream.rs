@@ -1,11 +1,11 @@
-//! Simulates the control stream between neighbouring brokers, which carries the link-state frames for routing, with a delay.
+//! Simulates the control stream between neighbouring brokers, which carries link state and the credit of lines, with a delay.
 
 use bytes::Bytes;
 use glocal_engine::driver::Command;
 use glocal_engine::shared::link_state;
 
 use crate::bridge::Stage;
-use crate::broker::{Todo, link_message};
+use crate::broker::{Todo, decode_control, link_message};
 use crate::oracle::Violation;
 use crate::world::World;
 use crate::world::fault::enqueue;
@@ -34,16 +34,18 @@ impl World {
     pub(crate) fn write_control(&mut self, edge: usize, side: usize) {
         let delay = self.delay(edge);
         let node = self.plan.edges[edge].ends[side];
+        if !self.bridges[edge].as_ref().is_some_and(|bridge| bridge.ends[side].stage == Stage::Up) {
+            return;
+        }
+        let mut frames = self.take_credit_frames(edge, node);
         let Some(broker) = self.brokers[node].as_ref() else { return };
         let Some((link, bridge)) = broker.link(edge).zip(self.bridges[edge].as_mut()) else {
             return;
         };
         let broken = bridge.broken;
-        let (end, other) = bridge.pair(side);
-        if end.stage != Stage::Up {
-            return;
-        }
-        for frame in link.outbox().with(link_state::Outbox::take) {
+        let other = bridge.pair(side).1;
+        frames.extend(link.outbox().with(link_state::Outbox::take));
+        for frame in frames {
             self.stats.wire_bytes += frame.len() as u64;
             let sending = self.bandwidths[edge][side].as_mut().map_or(0, |link| link.send(frame.len(), self.now));
             if !broken {
@@ -60,6 +62,9 @@ impl World {
                 continue;
             }
             self.trace.bytes(&frame);
+            if self.take_credit_frame(edge, node, &frame) {
+                continue;
+            }
             let message = link_message(&frame);
             let message = message.ok_or_else(|| Violation(format!("node {node} cannot read {frame:?}")))?;
             self.record(&message);
@@ -69,6 +74,13 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Passes a request or a grant to the link of a broker. Returns false for any other frame.
+    fn take_credit_frame(&self, edge: usize, node: usize, frame: &[u8]) -> bool {
+        let Some(broker) = self.brokers[node].as_ref() else { return false };
+        let Some((link, control)) = broker.link(edge).zip(decode_control(frame)) else { return false };
+        link.on_credit_frame(control, &broker.shared, self.now).is_none()
     }
 
     /// Returns the next control frame that has arrived at one end.

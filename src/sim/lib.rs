@@ -35,6 +35,7 @@ pub mod filters;
 mod forge;
 pub mod graph;
 mod liar;
+mod lines;
 pub mod load;
 pub mod meter;
 pub mod oracle;

@@ -41,6 +41,8 @@ pub(crate) struct Tap {
     newest: Vec<u32>,
     /// Number of complete messages.
     pub(crate) messages: Counts,
+    /// Bytes of the frames of each tenant, including those of unfinished ones.
+    pub(crate) bytes: BTreeMap<usize, u64>,
     /// Number of complete control frames about presence and edge exclusions.
     pub(crate) records: u64,
     /// Lane and identity of every message so far.
@@ -59,6 +61,7 @@ impl Tap {
             lanes: BTreeMap::new(),
             newest: vec![0; streams],
             messages: Counts::new(),
+            bytes: BTreeMap::new(),
             records: 0,
             seen: BTreeSet::new(),
             repeated_bytes: 0,
@@ -100,6 +103,7 @@ impl Tap {
             _ => return Err(WireFault::Broken("flags")),
         };
         let state = self.lanes.get_mut(&lane).ok_or(WireFault::Broken("bytes of no lane"))?;
+        *self.bytes.entry(state.tenant).or_default() += data.len() as u64;
         state.partial.extend_from_slice(data);
         let mut rest = state.partial.as_slice();
         while let Some((&[a, b, c, d, kind], _)) = rest.split_first_chunk::<5>() {

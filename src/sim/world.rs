@@ -26,6 +26,7 @@ use crate::bandwidth::Bandwidth;
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};
 use crate::client::{Client, Got, Publish};
+use crate::lines::Lines;
 use crate::oracle::{Delivered, Entered, Message, MessageId, Oracle, Violation, ensure};
 use crate::plan::Plan;
 use crate::random::{Random, Trace};
@@ -57,6 +58,8 @@ pub(crate) struct World {
     pub(crate) bridges: Vec<Option<Bridge>>,
     /// For each edge, the bandwidth from its first and from its second end; `None` if it has no limit.
     pub(crate) bandwidths: Vec<[Option<Bandwidth>; 2]>,
+    /// Lines that the edges of a broker share.
+    pub(crate) lines: Lines,
     /// Connected clients.
     pub(crate) clients: BTreeMap<u32, Client>,
     /// Counters of every incarnation of every broker.
@@ -103,6 +106,7 @@ impl World {
             incarnations: vec![0; plan.nodes.len()],
             bridges: plan.edges.iter().map(|_| None).collect(),
             bandwidths: vec![[None; 2]; plan.edges.len()],
+            lines: Lines::unlimited(plan.nodes.len(), plan.edges.len()),
             clients: BTreeMap::new(),
             counters: Vec::new(),
             links: Vec::new(),
@@ -163,6 +167,7 @@ impl World {
                 let most = if hurry { usize::MAX } else { self.random.between(1, 6) };
                 self.drive(node, most)?;
                 self.retransmit(node);
+                self.issue_grants(node);
             }
         }
         for edge in 0..self.bridges.len() {
@@ -481,6 +486,7 @@ impl World {
     fn write(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let mut most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
         let mut delay = self.delay(edge);
+        most = most.min(self.room_on_lines(edge, side));
         let bandwidth = &mut self.bandwidths[edge][side];
         if let Some(bandwidth) = bandwidth {
             most = most.min(bandwidth.begin_round(self.now));
@@ -513,6 +519,9 @@ impl World {
             }
             delay += bandwidth.send(writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum(), self.now);
         }
+        let written = writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum();
+        delay += self.send_on_lines(edge, side, written);
+        let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
         let bytes = bridge.carry(side, writes, self.now, delay)?;
         self.stats.wire_bytes += bytes;
         self.trace.number(bytes);

@@ -12,3 +12,4 @@ mod checks;
 mod load;
 mod scenario;
 mod seeds;
+mod shares;

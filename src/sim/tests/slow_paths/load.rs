@@ -35,6 +35,10 @@ pub(super) enum Offer {
     Every {
         micros: u64,
     },
+    /// This number of payload bytes in each second, whether they arrive or not.
+    Rate {
+        bytes_per_s: u64,
+    },
     /// As fast as the broker reads, while fewer than `bytes` are undelivered.
     Backlog {
         bytes: usize,
@@ -111,6 +115,15 @@ impl Load {
                 self.due = world.now.plus_micros(micros);
                 self.publish(world);
             }
+            Offer::Rate { bytes_per_s } => {
+                if self.due == Time(0) {
+                    self.due = world.now;
+                }
+                while world.now >= self.due {
+                    self.due = self.due.plus_micros(self.traffic.payload_bytes as u64 * 1_000_000 / bytes_per_s);
+                    self.publish(world);
+                }
+            }
             Offer::Backlog { bytes } if world.now >= self.due => {
                 while self.in_transit.len() * self.traffic.payload_bytes < bytes
                     && world.clients[&self.publisher].unread.len() < UNREAD_MAX
@@ -153,6 +166,11 @@ impl Load {
             self.in_transit.pop_front();
             self.delivered += 1;
         }
+    }
+
+    /// Returns the number of messages that have arrived behind an earlier one that is late or lost. `delivered` lacks them.
+    pub(super) fn overtaking(&self, world: &World) -> usize {
+        self.in_transit.iter().filter(|sent| !world.oracle.messages[&sent.id].got.is_empty()).count()
     }
 
     /// Returns true if nothing is left to publish or to deliver.

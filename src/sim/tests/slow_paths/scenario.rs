@@ -127,6 +127,11 @@ impl Scenario {
         if let Err(violation) = self.deliver_backlog() {
             self.record(false, &format!("delivery: {violation}"));
         }
+        self.figures()
+    }
+
+    /// Returns the figures of all checks so far, as an error if one has failed.
+    pub(super) fn figures(self) -> Result<String, Violation> {
         if self.has_failed { Err(Violation(self.report)) } else { Ok(self.report) }
     }
 

@@ -1,0 +1,77 @@
+//! Simulates the *lines* of brokers: links with one queue for all edges of a broker, and the grants for their stated rates.
+//!
+//! A line knows nothing of tenants. Each edge may keep the same amount in its queue, as the windows of real bridges do. So
+//! without a stated rate, the edges get equal parts.
+
+use glocal_core::queue::sched::Direction;
+use glocal_core::time::Time;
+use glocal_engine::shared::lines::grant;
+
+use crate::bandwidth::Bandwidth;
+use crate::world::World;
+
+/// Time for which the last write of an edge may still wait in a line when the edge writes again, in microseconds.
+const QUEUED_MICROS_MAX: u64 = 50_000;
+
+/// State of the lines below the edges.
+#[derive(Debug)]
+pub(crate) struct Lines {
+    /// For each broker, its uplink and its downlink; `None` if that direction has no limit.
+    pub(crate) of_brokers: Vec<[Option<Bandwidth>; 2]>,
+    /// For each edge, the times at which the last writes of its ends have passed their lines.
+    passed_at: Vec<[Time; 2]>,
+}
+
+impl Lines {
+    pub(crate) fn unlimited(brokers: usize, edges: usize) -> Self {
+        Self { of_brokers: vec![[None; 2]; brokers], passed_at: vec![[Time(0); 2]; edges] }
+    }
+}
+
+impl World {
+    /// Returns the number of bytes that the lines let one end of an edge write now.
+    pub(crate) fn room_on_lines(&self, edge: usize, side: usize) -> usize {
+        if self.lines.passed_at[edge][side] > self.now.plus_micros(QUEUED_MICROS_MAX) {
+            return 0;
+        }
+        let lines = self.lines_of(edge, side).into_iter().filter_map(|(node, at)| self.lines.of_brokers[node][at]);
+        let least_rate = lines.map(|line| line.bytes_per_s).min();
+        least_rate.and_then(|rate| usize::try_from(rate * QUEUED_MICROS_MAX / 1_000_000).ok()).unwrap_or(usize::MAX)
+    }
+
+    /// Occupies the lines with a write of one end. Returns the microseconds that it waits in them.
+    pub(crate) fn send_on_lines(&mut self, edge: usize, side: usize, bytes: usize) -> u64 {
+        if bytes == 0 {
+            return 0;
+        }
+        let mut micros = 0;
+        for (node, at) in self.lines_of(edge, side) {
+            if let Some(line) = &mut self.lines.of_brokers[node][at] {
+                micros = micros.max(line.enqueue(bytes, self.now));
+            }
+        }
+        self.lines.passed_at[edge][side] = self.now.plus_micros(micros);
+        micros
+    }
+
+    /// Issues the grants of a broker that are due.
+    pub(crate) fn issue_grants(&self, node: usize) {
+        let Some(broker) = self.brokers[node].as_ref() else { return };
+        for direction in Direction::ALL {
+            while grant(&broker.shared, direction, self.now).is_some_and(|next| next <= self.now) {}
+        }
+    }
+
+    /// Removes and returns the requests and grants that one end of an edge must send.
+    pub(crate) fn take_credit_frames(&self, edge: usize, node: usize) -> Vec<bytes::Bytes> {
+        let Some(broker) = self.brokers[node].as_ref() else { return Vec::new() };
+        let Some(link) = broker.link(edge) else { return Vec::new() };
+        link.credit_frames().with(|frames| frames.take(&broker.tenants))
+    }
+
+    /// Returns the broker and the direction of both lines that the writes of one end pass.
+    fn lines_of(&self, edge: usize, side: usize) -> [(usize, usize); 2] {
+        let ends = self.plan.edges[edge].ends;
+        [(ends[side], Direction::Uplink as usize), (ends[1 - side], Direction::Downlink as usize)]
+    }
+}
