@@ -48,13 +48,13 @@ measure_flows() {
 
 # wire_rate up|down: prints the bits per second that the line has carried.
 wire_rate() {
-    local counters=${MEASURED_WIRE[$1]:?needs open_line and measure_flows}
+    local counters=${MEASURED_WIRE[$1]:?needs up or down, after open_line and measure_flows}
     say "$((${counters%% *} * 8000 / (MEASURED_TO_MS - MEASURED_FROM_MS)))"
 }
 
 # wire_loss_percent up|down: prints the part of the packets that the line's buffer has dropped.
 wire_loss_percent() {
-    awk '{ printf "%.1f\n", $3 ? 100 * $3 / ($2 + $3) : 0 }' <<<"${MEASURED_WIRE[$1]:?needs open_line and measure_flows}"
+    awk '{ printf "%.1f\n", $3 ? 100 * $3 / ($2 + $3) : 0 }' <<<"${MEASURED_WIRE[$1]:?needs up or down, after open_line and measure_flows}"
 }
 
 # Each of the following functions takes TENANT [NODE]. It leaves out the messages from and to NODE, and fails if the tenant

@@ -103,7 +103,8 @@ fn traffic_line(edge: &Edge) -> Option<String> {
 }
 
 fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignored_by, .. }: &Line) -> String {
-    let mut parts = vec![format!("{direction}: {} for {}", BitRate(*rate_bits_per_s), names(edges, NAMED))];
+    let edges = if edges.is_empty() { "no edge, because all have own_line".to_owned() } else { names(edges, NAMED) };
+    let mut parts = vec![format!("{direction}: {} for {edges}", BitRate(*rate_bits_per_s))];
     parts.extend(used_bits_per_s.map(|bits| format!("{} used", BitRate::measured(bits / 8))));
     if !ignored_by.is_empty() {
         parts.push(format!("ignored by {}", names(ignored_by, NAMED)));

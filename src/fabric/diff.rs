@@ -202,6 +202,8 @@ fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &S
     let metered = |section: &Section| Vec::from_iter(section.metered_edges().map(str::to_owned));
     set(lines, &format!("{tenant}: metered edge"), &metered(before), &metered(after));
     map(lines, &format!("{tenant}: traffic of"), &traffic(before), &traffic(after));
+    let own_lines = |section: &Section| Vec::from_iter(section.lines().own_edges);
+    set(lines, &format!("{tenant}: own_line of edge"), &own_lines(before), &own_lines(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {
         let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
         let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));
@@ -244,8 +246,7 @@ fn traffic(section: &Section) -> BTreeMap<String, String> {
     let ends = ends.map(|((edge, broker), traffic)| (format!("{broker} on edge {edge}"), traffic.to_string()));
     let lines = section.lines();
     let rates = lines.rates.iter().map(|(broker, rate)| (format!("{broker} on its line"), rate.to_string()));
-    let own_edges = lines.own_edges.iter().map(|edge| (format!("edge {edge}"), "has its own line".to_owned()));
-    ends.chain(rates).chain(own_edges).collect()
+    ends.chain(rates).collect()
 }
 
 fn changed<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {

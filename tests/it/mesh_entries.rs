@@ -59,6 +59,8 @@ const FRAMES: &[(u8, Place)] = &[
     (0x0b, Place::Told),
     (0x0c, Place::Told),
     (0x0d, Place::Told),
+    (0x0e, Place::Stream),
+    (0x0f, Place::Stream),
     (0x10, Place::Stream),
     (0x11, Place::Stream),
     (0x12, Place::Stream),

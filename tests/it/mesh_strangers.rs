@@ -258,7 +258,7 @@ fn bad_frames() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         bytes[..4].copy_from_slice(&len.to_le_bytes());
     };
     vec![
-        ("unknown control kind", vec![4, 0, 0, 0, 0x0f, 0, 0, 0], "unknown-kind"),
+        ("unknown control kind", vec![4, 0, 0, 0, 0x14, 0, 0, 0], "unknown-kind"),
         ("unknown data kind", data(&|b| b[4] = 0x7f), "unknown-kind"),
         ("kind 0", vec![4, 0, 0, 0, 0, 0, 0, 0], "unknown-kind"),
         ("reserved bytes", control(&|b| b[7] = 1), "reserved-not-zero"),

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use glocal_core::access::bundle::{Holding, Piece};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::TenantId;
+use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::time::Time;
 use glocal_engine::bridge::allowance::Allowance;
 use glocal_engine::bridge::gossip::{Arrival, Gossip};
@@ -30,6 +31,10 @@ use crate::trust::{BundleFileError, Unsigned, section_piece, unix_now, verify_he
 
 /// Maximum number of sections that are applied together.
 const PIECES: usize = 256;
+/// Time without traffic that counts as a pause, in milliseconds.
+const PAUSE_MS: u64 = 2_000;
+/// Bytes that keep-alives and probes may take in a pause.
+const PAUSE_BYTES_MAX: u64 = 3_000;
 
 /// Changing state of one bridge.
 pub(super) struct Follower<'b> {
@@ -49,6 +54,8 @@ pub(super) struct Follower<'b> {
     excused: Option<(u64, u64)>,
     /// Timers that this end has asked for in its dial; `None` if the peer has dialled.
     asked: Option<Timers>,
+    /// Start of the wait for a pause, with the bytes that the connection had carried by then.
+    watched: Option<(Time, u64)>,
     peer_takes_patches: bool,
 }
 
@@ -74,6 +81,7 @@ impl<'b> Follower<'b> {
             pieces: Vec::new(),
             excused: None,
             asked,
+            watched: None,
             peer_takes_patches: features & FEATURE_PATCHES != 0,
         }
     }
@@ -152,9 +160,7 @@ impl<'b> Follower<'b> {
         let before = std::mem::replace(&mut self.config, Arc::clone(&config));
         let is_reconfigured =
             !Arc::ptr_eq(&before, &config) && tenants_of(&before, self.link) != tenants_of(&config, self.link);
-        if !Arc::ptr_eq(&before, &config) {
-            self.check_acks()?;
-        }
+        self.check_acks(now)?;
         if is_reconfigured {
             self.gossip.reconsider();
         }
@@ -187,17 +193,28 @@ impl<'b> Follower<'b> {
         }
     }
 
-    /// Ends the bridge if the stated rates have become very asymmetric since the dial. Rare acknowledgements do no harm when the
-    /// rates are even again, so that change waits for the next dial.
-    fn check_acks(&self) -> Result<(), Ended> {
+    /// Ends the bridge in a pause of its traffic, if the stated rates have become very asymmetric since the dial. On a busy edge,
+    /// queued messages would be lost. Rare acknowledgements do no harm when the rates are even again, so that change waits for the
+    /// next dial.
+    fn check_acks(&mut self, now: Time) -> Result<(), Ended> {
         let has_frequent_acks = self.asked.is_some_and(|timers| !timers.has_rare_acks);
-        if has_frequent_acks && self.config.path_of(self.link.edge().name()).is_asymmetric() {
-            return Err(Ended::new(
-                Failure::Closed,
-                "the edge's rates have become asymmetric, and it is dialled again",
-            ));
+        // The traffic of a dedicated edge is on other connections, each of which asks for itself at its next dial.
+        if !has_frequent_acks || self.tenants.is_some() || !self.config.path_of(self.link.edge().name()).is_asymmetric()
+        {
+            return Ok(());
         }
-        Ok(())
+        let stats = self.connection.stats();
+        let wire_bytes = stats.udp_rx.bytes + stats.udp_tx.bytes;
+        let (since, bytes_before) = *self.watched.get_or_insert((now, wire_bytes));
+        if now < since.plus_millis(PAUSE_MS) {
+            return Ok(());
+        }
+        self.watched = Some((now, wire_bytes));
+        let has_backlog = !self.link.inbox().with(|lanes| lanes.is_empty());
+        if has_backlog || wire_bytes - bytes_before > PAUSE_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Ended::new(Failure::Closed, "the edge's rates have become asymmetric, and it is dialled again"))
     }
 
     /// Handles a frame of the peer. Returns the frame if it is not about changes.

@@ -31,13 +31,13 @@ use super::credit::Credits;
 use super::lane::Contents;
 use super::line::LaneCredit;
 use super::pace::Pace;
-use super::round::{Credit, Round};
+use super::round::{Credit, Round, part_of};
 use super::shaper::Shaper;
 use super::{CumulativeAck, Drops};
 use crate::keys::TenantKey;
 use crate::limits::{
-    EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX, GRANTED_SHARE_DIVISOR, LABEL_BYTES_MAX, PACKET_OVERHEAD_BYTES,
-    SLICE_BYTES_MAX, SPARE_LANES_MAX, TENANT_WEIGHT_MAX,
+    EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX, LABEL_BYTES_MAX, PACKET_OVERHEAD_BYTES, SLICE_BYTES_MAX, SPARE_LANES_MAX,
+    TENANT_WEIGHT_MAX,
 };
 use crate::name::Class;
 use crate::queue::inbox::Lanes;
@@ -483,11 +483,6 @@ impl Hdwrr {
         let resting = self.flows.iter().filter_map(|(tenant, flow)| Some((flow.rests?, *tenant)));
         assert_eq!(self.resting, resting.collect());
     }
-}
-
-/// Returns the weight of a tenant's key in a round. Granted messages get a part of the tenant's weight.
-pub(super) const fn part_of(tenant: TenantKey, weight: u32) -> u32 {
-    if tenant.is_granted() { weight } else { weight.saturating_mul(GRANTED_SHARE_DIVISOR) }
 }
 
 /// Charges a slice to the caps of its queue. Granted messages count towards the caps of the whole tenant, too.

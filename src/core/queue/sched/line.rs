@@ -13,8 +13,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::class_round::ClassRound;
-use super::hdwrr::part_of;
-use super::round::Round;
+use super::round::{Round, part_of};
 use super::shaper::{Shaper, in_micros};
 use crate::keys::TenantKey;
 use crate::limits::{LINE_REQUEST_BYTES_MAX, PACKET_OVERHEAD_BYTES, SPARE_LANES_MAX};

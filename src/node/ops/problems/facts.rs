@@ -150,6 +150,10 @@ pub(crate) struct OwnEdge {
     pub(crate) ignores_weights: bool,
     /// True if the plan states this broker's uplink or the peer's downlink, or says that the edge has its own line.
     pub(crate) has_known_line: bool,
+    /// Stated lines through which this broker sends on the edge, such as `the uplink of hq/broker (1 Mbit/s)`.
+    pub(crate) lines: Vec<String>,
+    /// True if the edge sends about as much as its own rate allows.
+    pub(crate) is_at_own_rate: bool,
     /// True if the peer would have to observe the rate of a line, but its release is too old.
     pub(crate) peer_ignores_line: bool,
 }

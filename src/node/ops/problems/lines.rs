@@ -18,7 +18,7 @@ fn unstated(facts: &Facts) -> Option<Problem> {
     if facts.is_for_one_tenant {
         return None;
     }
-    let is_suspect = |edge: &&OwnEdge| edge.filled_by.is_some() && !edge.has_known_line;
+    let is_suspect = |edge: &&OwnEdge| edge.filled_by.is_some() && !edge.has_known_line && !edge.is_at_own_rate;
     let full: Vec<_> = facts.mesh.own_edges.iter().filter(is_suspect).collect();
     if full.len() < 2 && !full.iter().any(|edge| edge.is_window_capped) {
         return None;
@@ -43,7 +43,7 @@ fn ignored(facts: &Facts) -> Option<Problem> {
         return None;
     }
     let title = format!("The stated line is ignored by {peers}");
-    let cause = "Releases before 0.11.0 send without regard to uplink_rate and downlink_rate, and can take three quarters \
-                 of a downlink. Upgrade these brokers.";
+    let cause = "Releases before 0.11.0 send without regard to their own uplink_rate, and to the downlink_rate of a \
+                 neighbour. They can crowd out other tenants. Upgrade these brokers.";
     Some(Problem::new(Level::Warning, Reason::LineIgnored, title, cause, facts.ask("edges")))
 }

@@ -71,6 +71,9 @@ fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
     let level = level_of_congestion(facts, full_ms);
     let title = format!("Edge {} to {} is full", edge.name, edge.peer);
     let mut cause = format!("Most of the queued bytes belong to {tenant}. The link is congested, or a cap is too low.");
+    if !edge.lines.is_empty() {
+        cause.push_str(&format!(" The edge shares {}.", edge.lines.join(" and ")));
+    }
     if edge.ignores_weights {
         cause.push_str(" The edge is dedicated, so weights hold only if it has a rate, or if its line has one.");
     }

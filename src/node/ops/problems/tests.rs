@@ -362,6 +362,7 @@ fn full_edges_without_a_stated_line_name_its_settings() {
         "{cause}"
     );
     assert_eq!(cause_with(vec![full("a"), OwnEdge { has_known_line: true, ..full("b") }]), None);
+    assert_eq!(cause_with(vec![full("a"), OwnEdge { is_at_own_rate: true, ..full("b") }]), None);
     assert!(cause_with(vec![OwnEdge { is_window_capped: true, ..full("a") }]).is_some());
     assert_eq!(cause_with(vec![OwnEdge { is_window_capped: true, ..OwnEdge::default() }]), None, "it is idle again");
 }

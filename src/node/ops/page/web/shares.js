@@ -19,12 +19,12 @@ const COLUMNS = [
 /** @type {import("./table.js").Column[]} */
 const LINE_COLUMNS = [
   { key: "direction", title: "Direction" },
-  { key: "limit", title: "Line's rate", number: bitsPerSecond },
-  { key: "used", title: "Used", number: bitsPerSecond },
   { key: "tenant", title: "Tenant" },
   { key: "weight", title: "Weight", number: count },
   { key: "guaranteed", title: "Guaranteed", number: bitsPerSecond },
   { key: "achieved", title: "Achieved", number: bitsPerSecond },
+  { key: "limit", title: "Line's rate", number: bitsPerSecond },
+  { key: "used", title: "Line's use", number: bitsPerSecond },
 ].map((column) => ({ ...column, isFixed: true }));
 
 /** @param {Table} table */

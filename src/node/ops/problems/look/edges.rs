@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use glocal_core::mesh::reachability::Graph;
 use glocal_core::mesh::stated_path::StatedPath;
+use glocal_core::text::BitRate;
 
 use super::super::facts::{Mesh, Outage, OwnEdge};
 use super::View;
@@ -66,7 +67,13 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
         let loads = link.inbox().with(|lanes| lanes.loads(|_| true, view.context.clock.now()));
         sent_bytes_per_s = loads.values().map(|load| load.bytes_per_s).sum();
     }
+    let uplink = own.line.uplink_bits_per_s.map(|rate| ("uplink", &view.context.shared.node, rate));
+    let downlink = peer.line.downlink_bits_per_s.map(|rate| ("downlink", status.edge().peer(), rate));
+    let describe = |(direction, broker, rate)| format!("the {direction} of {broker} ({})", BitRate(rate));
     OwnEdge {
+        lines: uplink.into_iter().chain(downlink).map(describe).collect(),
+        // Headers and acknowledgements take the rest of the rate.
+        is_at_own_rate: own.rate_bits_per_s.is_some_and(|rate| 8 * sent_bytes_per_s >= rate / 3 * 2),
         name: status.edge().name().to_string(),
         peer: status.edge().peer().to_string(),
         outage: Some(status.state()).filter(|state| !state.up).map(outage),
