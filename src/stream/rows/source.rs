@@ -26,7 +26,7 @@ pub(crate) struct SourceRow {
     pub(crate) copied: u64,
     /// Number of messages that the origin has deleted too early, or that have passed too many streams.
     pub(crate) missed: u64,
-    /// Number of messages that were skipped because they had come from the copy's own stream.
+    /// Number of messages that were skipped because the copy's stream has them by another way.
     pub(crate) looped: u64,
     /// Number of times that the origin did not continue the history that the copy had.
     pub(crate) restarts: u64,

@@ -251,6 +251,38 @@ fn two_backlogs_arrive_in_short_steps_and_in_parts_although_memory_is_short() {
 }
 
 #[test]
+fn three_streams_that_copy_both_others_have_each_message_once() {
+    let mut stores = Stores::new(false);
+    for (at, from) in [(HOME, ["plant", "mill"]), (PLANT, ["home", "mill"]), (MILL, ["home", "plant"])] {
+        stores.create(at, "R", json!({ "subjects": ["r"], "sources": from.map(|from| origin("R", from)) }));
+    }
+    stores.pass(1000);
+    for number in 0..30 {
+        stores.publish([HOME, PLANT, MILL][number % 3], "r", &number.to_string());
+    }
+    stores.pass(1000);
+    assert_eq!([HOME, PLANT, MILL].map(|at| stores.stored(at, "R").len()), [30; 3]);
+}
+
+#[test]
+fn an_indirect_message_is_stored_if_the_direct_source_does_not_select_it() {
+    let mut stores = Stores::new(false);
+    stores.create(PLANT, "R", json!({ "subjects": ["r.*"] }));
+    stores.create(MILL, "R", json!({ "sources": [origin("R", "plant")] }));
+    let mut direct = origin("R", "plant");
+    direct["filter_subject"] = "r.a".into();
+    direct["opt_start_seq"] = 2.into();
+    for (subject, payload) in [("r.a", "early"), ("r.a", "both"), ("r.b", "filtered")] {
+        stores.publish(PLANT, subject, payload);
+    }
+    stores.create(HOME, "R", json!({ "sources": [direct, origin("R", "mill")] }));
+    stores.pass(2000);
+    let mut payloads: Vec<_> = stores.stored(HOME, "R").into_iter().map(|(_, message)| message.payload).collect();
+    payloads.sort();
+    assert_eq!(payloads, ["both", "early", "filtered"]);
+}
+
+#[test]
 fn streams_that_copy_each_other_have_each_message_once() {
     let mut stores = Stores::new(false);
     for (at, from) in [(HOME, "plant"), (PLANT, "mill"), (MILL, "home")] {

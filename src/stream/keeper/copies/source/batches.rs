@@ -31,7 +31,7 @@ use crate::rows::{Entry, SourceRow, Stored};
 #[derive(Debug)]
 pub(in crate::keeper) enum Outcome {
     Stored,
-    /// It has come from the copy's own stream.
+    /// It has come from the copy's own stream, or another source gets it from its first stream.
     Looped,
     /// It has passed too many streams, or is no value that a stream of counters can add.
     Missed,

@@ -1,9 +1,11 @@
 //! Writes the headers that a source adds to a message: its identity, its place at the origin, and its path.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
+use glocal_core::name::RawName;
 use glocal_core::origin::Stamp;
 
 use super::{Outcome, Plan, Source};
@@ -11,7 +13,7 @@ use crate::config::Transform;
 use crate::keeper::copies::host::CopiesView;
 use crate::keeper::copies::path::{Path, PathVerdict};
 use crate::keeper::{Sites, SourceId};
-use crate::protocol::Message;
+use crate::protocol::{Message, Start};
 
 impl CopiesView<'_> {
     /// Returns the name of a source's origin as the headers of NATS have it.
@@ -42,7 +44,49 @@ impl CopiesView<'_> {
             transform.filter(|transform| transform.renames()).map_or(">", |transform| transform.to.as_str());
         let place = format!("{name} {} {filter} {destination} {}", message.seq, message.subject);
         let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, self.sites));
-        Ok(ControlFlow::Continue(path.stamp(&message.headers, &place, origin.ok_or_else(ApiError::bad_request)?)))
+        let origin = origin.ok_or_else(ApiError::bad_request)?;
+        if self.arrives_directly(id, origin, transform, message)? {
+            return Ok(ControlFlow::Break(Outcome::Looped));
+        }
+        Ok(ControlFlow::Continue(path.stamp(&message.headers, &place, origin)))
+    }
+
+    /// Returns true if another source of the stream gets the same message straight from its first stream, and stores it under
+    /// the same subject. This is split horizon: only that source stores it.
+    fn arrives_directly(
+        &self,
+        id: SourceId,
+        origin: Stamp<'_>,
+        transform: Option<&Transform>,
+        message: &Message,
+    ) -> Result<bool, ApiError> {
+        let is_direct =
+            |source: &Source| source.row.origin.stream == origin.stream && source.store(self.sites) == origin.store;
+        // The message of a counter carries the total of its last stream, so it repeats no other message.
+        if is_direct(self.sources.source(id)?) || self.catalog.stream(id.stream)?.row.config.allow_msg_counter {
+            return Ok(false);
+        }
+        let Some(subject) = transform.and_then(|transform| transform.apply(&message.subject)) else { return Ok(false) };
+        let direct = self.sources.of(id.stream).map(|(_, source)| source).filter(|source| is_direct(source));
+        let mut plans = direct.filter_map(|source| source.plan.as_deref());
+        Ok(plans.any(|plan| plan.subject_for(origin).as_ref() == Some(&subject)))
+    }
+}
+
+impl Plan {
+    /// Returns the subject under which a message of the origin is stored, if the start and the filters select it.
+    fn subject_for(&self, message: Stamp<'_>) -> Option<Arc<str>> {
+        let has_started = match self.origin.start() {
+            Start::First => true,
+            Start::Sequence(seq) => message.seq >= seq,
+            Start::Time(ns) => message.ns >= ns,
+        };
+        if !has_started {
+            return None;
+        }
+        let name = RawName::parse(message.subject.as_bytes()).ok()?;
+        let transform = self.transforms.iter().find(|transform| transform.from.matches(name))?;
+        transform.apply(&Arc::from(message.subject))
     }
 }
 
