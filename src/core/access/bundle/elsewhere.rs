@@ -29,8 +29,9 @@ impl fmt::Display for ClientAddresses {
 }
 
 impl Bundle {
-    /// Returns addresses of other brokers that serve `tenant`, for a client that is connected to `here`. They are those that the
-    /// tenant's edges reach, nearest first. At most [`OTHER_BROKERS_MAX`] brokers are considered.
+    /// Returns addresses of other brokers that serve `tenant`, for a client that is connected to `here`. They are those of its
+    /// own region. If that has none, they are those that the tenant's edges reach, among the nearest [`OTHER_BROKERS_MAX`] brokers.
+    /// Clients shuffle the list, so a mixed one would scatter them over the fabric at each restart.
     ///
     /// Returns none if `here` is one of the tenant's sites, and never returns a site: a client that failed over would store its
     /// messages elsewhere. Other confined regions are skipped, because they would refuse the client, and relay nothing.
@@ -48,21 +49,41 @@ impl Bundle {
         }
         let mut closed = section.map(Section::confined_regions).unwrap_or_default();
         closed.remove(here.region());
+        // A broker that only relays a sealed tenant refuses its clients.
+        let is_eligible = |node| !is_site(node) && section.is_none_or(|section| !section.is_sealed_against(node));
+        let address_of = |node: &'b NodeId| if is_eligible(node) { address(&self.node(node)?.clients) } else { None };
+
+        let is_served = |node: &&NodeId| self.edges_of(node).any(|edge| self.edge_allows(&edge.name, tenant));
+        if is_served(&here) {
+            let others = self.brokers_in_region_of(here).filter(is_served);
+            let in_region: Vec<_> = others.filter_map(&address_of).take(OTHER_BROKERS_MAX).collect();
+            if !in_region.is_empty() {
+                return in_region;
+            }
+        }
+        let nearest = self.nearest(here, tenant, |node| !closed.contains(node.region()));
+        nearest.into_iter().filter_map(address_of).collect()
+    }
+
+    /// Returns the other brokers in the region of `here`. Names sort by their region first, so these are its neighbours in the map.
+    fn brokers_in_region_of<'b>(&'b self, here: &'b NodeId) -> impl Iterator<Item = &'b NodeId> {
+        let is_in_region = move |node: &&NodeId| node.region() == here.region();
+        let before = self.nodes.range(..here).rev().map(|(node, _)| node).take_while(is_in_region);
+        let after = self.nodes.range(here..).map(|(node, _)| node).take_while(is_in_region);
+        before.chain(after).filter(move |node| *node != here)
+    }
+
+    /// Returns up to [`OTHER_BROKERS_MAX`] open brokers that the tenant's edges reach from `here`, by breadth-first search.
+    fn nearest<'b>(&'b self, here: &'b NodeId, tenant: &str, is_open: impl Fn(&NodeId) -> bool) -> Vec<&'b NodeId> {
         let mut seen = BTreeSet::from([here]);
         let mut queue = VecDeque::from([here]);
         let mut found = Vec::new();
         while let Some(node) = queue.pop_front() {
             for edge in self.edges_of(node).filter(|edge| self.edge_allows(&edge.name, tenant)) {
                 let other = if edge.a == *node { &edge.b } else { &edge.a };
-                if seen.len() <= OTHER_BROKERS_MAX && !closed.contains(other.region()) && seen.insert(other) {
+                if found.len() < OTHER_BROKERS_MAX && is_open(other) && seen.insert(other) {
                     queue.push_back(other);
-                    // A broker that only relays a sealed tenant refuses its clients.
-                    if is_site(other) || section.is_some_and(|section| section.is_sealed_against(other)) {
-                        continue;
-                    }
-                    if let Some(address) = self.node(other).and_then(|entry| address(&entry.clients)) {
-                        found.push(address);
-                    }
+                    found.push(other);
                 }
             }
         }

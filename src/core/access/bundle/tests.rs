@@ -359,6 +359,26 @@ fn clients_get_the_addresses_of_brokers_behind_their_tenants_edges() {
 }
 
 #[test]
+fn clients_fail_over_within_their_region_if_it_has_another_broker_of_their_tenant() {
+    let wide = section("wide", &["g-ra", "g-ra2", "g-rb"]);
+    let narrow = section("narrow", &["g-ra", "g-rb"]);
+    let mut head = head();
+    head.nodes.insert(2, node_entry("ra/n2", CA_A));
+    head.edges.insert(1, edge("g-ra2", "g/n", "ra/n2"));
+    head.list([(DIGEST, &wide), (DIGEST_2, &narrow)]);
+    for (entry, port) in head.nodes.iter_mut().zip([1, 2, 3, 4]) {
+        entry.clients.nats = HostPort::new("localhost", port).ok();
+    }
+    let bundle = Bundle::assemble(head, vec![(DIGEST, wide), (DIGEST_2, narrow)]).unwrap();
+    let told = |here: &str, tenant: &str| -> Vec<u16> {
+        let here = node(here);
+        bundle.addresses_elsewhere(&here, tenant, |clients| clients.nats.as_ref()).iter().map(|a| a.port()).collect()
+    };
+    assert_eq!((told("ra/n", "wide"), told("ra/n2", "wide")), (vec![3], vec![2]));
+    assert_eq!(told("ra/n", "narrow"), [1, 4], "the other broker of the region does not serve it");
+}
+
+#[test]
 fn clients_fail_over_neither_to_a_site_nor_from_it() {
     let mut wide = section("wide", &["g-ra", "g-rb"]);
     wide.set_streams(Some(StreamTerms::new(node("rb/n"))));
