@@ -12,7 +12,7 @@ MESH_BIN=${MESH_BIN:-$TARGET_DIR/release/glocal}
 # The directory of the mesh; each script sets it.
 MESH_DIR=${MESH_DIR:-}
 # How long a node may take to end before it is killed, in seconds.
-STOP_GRACE_S=10
+STOP_GRACE_S=30
 # How long one command of a client may take, in seconds: a backstop, above every script's own deadlines.
 CLIENT_SECONDS_MAX=120
 [ "${CHECK_BOUNDS:-1}" != 0 ] || CLIENT_SECONDS_MAX=600

@@ -5,6 +5,8 @@ x-broker: &broker
   image: localhost/glocal:0.11.0
   pull_policy: never
   restart: unless-stopped
+  # A stop waits for clients, and then passes on accepted messages: lame_duck_ms and drain_ms.
+  stop_grace_period: 1m
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -25,6 +25,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
+      # A stop waits for clients, and then passes on accepted messages: lame_duck_ms and drain_ms.
+      terminationGracePeriodSeconds: 60
       containers:
         - name: broker
           image: localhost/glocal:0.11.0

@@ -36,8 +36,8 @@ Examples:
   GLOCAL_LOG=debug glocal run -c node.toml            logs more
 
 The broker loads changed files automatically, and immediately on SIGHUP or 'glocal reload'.
-Stop it with SIGTERM or Ctrl-C: it informs its clients and waits for lame_duck_ms. A second signal
-stops it at once.";
+Stop it with SIGTERM or Ctrl-C: it informs its clients and waits for lame_duck_ms, then passes on
+accepted messages for up to drain_ms. A second signal stops it at once.";
 
 /// Arguments of `glocal run`.
 #[derive(Debug, clap::Args)]
@@ -114,11 +114,11 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
             }
         }
 
-        let lame_duck = Duration::from_millis(node.context().config().lame_duck_ms);
+        let waits = Duration::from_millis(node.context().config().lame_duck_ms + node.context().config().drain_ms);
         // The report runs beside the shutdown, so a manager that does not take it causes no delay.
         let report = async {
             if let Some(manager) = manager {
-                manager.stopping(lame_duck).await;
+                manager.stopping(waits).await;
             }
             std::future::pending::<()>().await;
         };

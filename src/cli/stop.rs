@@ -23,7 +23,7 @@ Examples:
 The broker asks its clients to disconnect, as after SIGTERM. Its files stay, for 'glocal start'.
 If the broker is not running, the exit code is 0.";
 
-/// Maximum wait for the broker's end, which takes `lame_duck_ms` at most.
+/// Maximum wait for the broker's end, which takes `lame_duck_ms` and `drain_ms` at most.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum wait for a broker that starts or ends, and so has no socket.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,6 +11,14 @@ pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
     bytes.into_iter().fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME))
 }
 
+/// Returns a number in which each bit depends on all bits of `value`. This is the finalizer of SplitMix64.
+#[must_use]
+pub const fn mix(mut value: u64) -> u64 {
+    value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
 /// Returns the hash XXH64 of some bytes. It reads 32 bytes in each step, so it suits whole payloads.
 #[must_use]
 pub fn xxh64(bytes: &[u8], seed: u64) -> u64 {

@@ -247,7 +247,17 @@ pub const PUBLISH_WAIT_MS: u64 = 2_000;
 /// Maximum number of reply routes per tenant. Each maps a reply subject to its origin broker.
 pub const REPLY_ROUTES_MAX: usize = 65_536;
 /// Lifetime of an unused reply route, in milliseconds.
-pub const REPLY_ROUTE_MS: u64 = 30_000;
+pub const REPLY_ROUTE_MS: u64 = 600_000;
+/// The same across the border of a confined region, where a route is also a permission. A full table evicts answered routes after
+/// this time, too.
+pub const REPLY_ROUTE_SHORT_MS: u64 = 30_000;
+
+/// Number of members or brokers of a queue group among which one message looks for a usable one. It bounds the work of a publish.
+pub const GROUP_PROBES_MAX: usize = 64;
+/// Cost by which a broker may be farther than the nearest members of a queue group in its region, and still share their messages.
+pub const GROUP_DETOUR_COST_MAX: u32 = 4;
+/// Age of the oldest waiting frame from which a queue group avoids an edge, in milliseconds.
+pub const GROUP_CONGESTED_MS: u64 = 250;
 
 /// Maximum number of certificates in one PEM file, of roots or of this node.
 pub const PEM_CERTIFICATES_MAX: usize = 64;

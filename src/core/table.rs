@@ -20,6 +20,7 @@ use crate::queue::session::Subscription;
 use crate::quota::work::Work;
 
 mod choose;
+mod group;
 mod leaf;
 mod matching;
 mod tree;
@@ -28,11 +29,12 @@ mod unreached;
 mod withheld;
 
 pub use crate::mesh::interest::pulled::Resync;
-pub use choose::{Member, choose, choose_local};
+pub use choose::{Health, Member, choose, choose_local};
+pub use group::{GroupMatch, RemoteMembers};
 use leaf::Leaf;
 pub use leaf::RemoteInterest;
 use matching::Search;
-pub use matching::{Found, GroupMatch, Match, RemoteMembers, SessionTarget};
+pub use matching::{Found, Match, SessionTarget};
 use trie::{Bookmark, Trie, Visitor};
 pub use unreached::{FarStreams, Unreached};
 pub use withheld::{Withheld, Withholding};

@@ -17,7 +17,7 @@ use crate::access::bundle::{Sealing, Section};
 use crate::access::identity::Principal;
 use crate::count::{Counters, Drop as DropReason};
 use crate::delivery::loss_report::LossReports;
-use crate::delivery::replies::{IN_TRANSIT_MS, ReplyRoute, ReplyRoutes};
+use crate::delivery::replies::{ReplyRoute, ReplyRoutes};
 use crate::deny::{Deny, Escaped};
 use crate::keys::TenantKey;
 use crate::limits::TENANT_KEYS_MAX;
@@ -333,15 +333,9 @@ impl TenantState {
     }
 
     /// Remembers the route of a reply, see [`ReplyRoutes::remember`].
-    pub fn remember_reply(&self, subject: &str, route: ReplyRoute, now: Time) {
+    pub fn remember_reply(&self, subject: &str, route: ReplyRoute, lifetime_ms: u64, now: Time) {
         self.sweeps.replies.request();
-        self.replies.remember(subject, route, now);
-    }
-
-    /// Same as [`Self::remember_reply`], for a request that has not reached its responder yet.
-    pub fn remember_in_transit(&self, subject: &str, route: ReplyRoute, now: Time) {
-        self.sweeps.replies.request();
-        self.replies.remember_for(IN_TRANSIT_MS, subject, route, now);
+        self.replies.remember(subject, route, lifetime_ms, now);
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use glocal_core::count::ClassCounters;
 use glocal_core::delivery::reliable::outgoing::{Groups, Step};
+use glocal_core::hash::mix;
 use glocal_core::home::{EVENT_PREFIX, may_be_stored};
 use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -64,6 +65,12 @@ pub(crate) struct Message<'m> {
 }
 
 impl<'m> Message<'m> {
+    /// Returns a number that differs between all messages of the mesh. It selects the members of queue groups.
+    pub(crate) fn seed(&self) -> u64 {
+        let publisher = mix(self.incarnation ^ mix(u64::from(self.sender.origin().0))) ^ self.sender.info.session;
+        mix(publisher).wrapping_add(self.seq)
+    }
+
     /// Returns a message with the fields that all plain messages of one sender to one destination share.
     pub(crate) const fn pattern(
         tenant: &'m Arc<Tenant>,

@@ -130,6 +130,8 @@ pub struct Config {
     pub log_level: tracing::Level,
     /// `lame_duck_ms`: time that clients have to leave at shutdown.
     pub lame_duck_ms: u64,
+    /// `drain_ms`: time that other brokers then have to acknowledge accepted messages.
+    pub drain_ms: u64,
     /// `tenant_messages_per_s`, `tenant_bytes_per_s`, `session_messages_per_s` and `session_bytes_per_s`: maximum rates
     /// at which one tenant and one session may publish here.
     pub rates: RateBounds,

@@ -1,5 +1,6 @@
 //! Runs a broker (*node*): opens its ports, starts its tasks, and shuts it down.
 
+mod drain;
 mod ports;
 
 use std::future::Future;
@@ -158,7 +159,7 @@ impl Node {
     }
 
     /// Shuts the node down: refuses new sessions, informs clients, hands the streams of a cell over, waits for the clients during the
-    /// grace period, then ends all tasks.
+    /// grace period, drains, then ends all tasks.
     pub async fn leave(self) {
         let grace = Duration::from_millis(self.context.config().lame_duck_ms);
         tracing::info!(grace_ms = self.context.config().lame_duck_ms, "shutting down: no new sessions");
@@ -170,6 +171,7 @@ impl Node {
         while self.context.counters.sessions.value() > 0 && tokio::time::Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        drain::run(&self.context).await;
         let survey = self.context.streams.survey().await;
         self.context.stop.cancel();
         self.context.changes.announce();

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use glocal_client::{Event, Publish, Scheme, Subscription};
+use glocal_client::{Event, Publish, Published, Scheme, Subscription};
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
 use glocal_fabric::testing::{Forge, Oddity};
@@ -490,4 +490,40 @@ fn a_broker_restarts_itself_with_tunables_of_the_c_library_unless_they_are_set()
     }
     let asked = Process::start_with(&fabric, REGION_A, &[], &[("GLIBC_TUNABLES", "glibc.malloc.arena_max=2")]);
     assert_eq!(environment(&asked).as_deref(), Some("glibc.malloc.arena_max=2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_broker_passes_on_its_backlog_or_logs_what_is_left() {
+    const MESSAGES: usize = 100;
+    for (drain_ms, is_complete) in [("600000", true), ("0", false)] {
+        let fabric = Fabric::new();
+        // The backlog needs about three seconds.
+        fabric.edit_plan(|plan| plan.replace("[[edge]]\n", "[[edge]]\nrate = '1 Mbit/s'\n"));
+        let global = Local::start(&fabric, GLOBAL).await;
+        fabric.point(REGION_A, global.at().bridge);
+        let mut node = Process::start_with(&fabric, REGION_A, &[("lame_duck_ms", "0"), ("drain_ms", drain_ms)], &[]);
+        global.up("global-region-a").await;
+        let anna = fabric.client(global.at(), "anna").await;
+        let mut files = anna.subscribe("files", None).await.unwrap();
+
+        let alice = fabric.client(&node.at, "alice").await;
+        let probe = || Publish { class: Some(Class::Bulk), ack: true, ..Publish::new("files", "probe") };
+        while alice.publish_with(probe()).await.unwrap() != (Published::Acknowledged { targets: 1 }) {}
+        assert_eq!(payload(&mut files).await, "probe");
+        for number in 0..MESSAGES {
+            let file = Publish { class: Some(Class::Bulk), ..Publish::new("files", format!("{number:<4000}")) };
+            alice.publish_with(file).await.unwrap();
+        }
+        alice.flush().await.unwrap();
+        node.signal("TERM");
+        assert_eq!(tokio::task::block_in_place(|| node.ended()).code(), Some(0));
+
+        let log = node.log();
+        assert_eq!(log.contains("stopping with unacknowledged messages"), !is_complete, "{log}");
+        if is_complete {
+            for number in 0..MESSAGES {
+                assert_eq!(payload(&mut files).await.trim(), number.to_string());
+            }
+        }
+    }
 }

@@ -154,7 +154,7 @@ async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
     crate::support::signal(broker.id().unwrap(), "TERM");
     let states = std::iter::from_fn(|| next(&socket, PATIENCE)).take(100);
     let others: Vec<_> = states.filter(|state| state != "WATCHDOG=1").take(2).collect();
-    assert_eq!(others, ["STOPPING=1", "EXTEND_TIMEOUT_USEC=230000000"]);
+    assert_eq!(others, ["STOPPING=1", "EXTEND_TIMEOUT_USEC=250000000"]);
     assert!(soon("the broker to end", broker.wait()).await.unwrap().success());
 }
 

@@ -167,7 +167,10 @@ fn confined_brokers(mesh: &Mesh, tenant: TenantKey) -> Option<Arc<Confined>> {
 /// Returns the next hops over edges that are allowed, not excluded, and up.
 fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<Vec<u64>>) -> Routes {
     let Usable { own, excluded, .. } = usable;
-    let links = links(mesh, &group.allowed, excluded, own, |known, own| match own {
+    // All tenants of a group have the same edges, so the section of any one names the metered ones.
+    let section = group.tenants.first().and_then(|tenant| mesh.tables.tenants.by_key(*tenant)).map(|of| of.section());
+    let metered: BTreeSet<&str> = section.iter().flat_map(|section| section.metered_edges()).collect();
+    let links = links(mesh, &group.allowed, excluded, own, &metered, |known, own| match own {
         // A tenant without another way keeps its route, because the bridge is still up.
         Some(own) if mesh.topology.is_avoided(own) => Some(LINK_COST_MAX),
         Some(_) => known.or(Some(1)),
@@ -175,6 +178,7 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
     });
     let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links, group.confined.as_deref());
     Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
+        .with_brokers(Arc::clone(mesh.topology.brokers()))
         .with_terms(mesh.topology.terms())
         .with_confined(group.confined.clone())
         .with_cuts(mesh.topology.own(), planned(mesh, usable, &group.allowed))
@@ -205,7 +209,7 @@ fn behind_edges(
 ) -> Behind {
     let may = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
     let own = mesh.edges.iter().filter(may).map(|(key, _)| *key).collect();
-    let links = links(mesh, allowed, &BTreeSet::new(), &own, |_, _| Some(1));
+    let links = links(mesh, allowed, &BTreeSet::new(), &own, &BTreeSet::new(), |_, _| Some(1));
     behind(mesh.topology.brokers().len(), mesh.topology.own(), &links, confined)
 }
 
@@ -215,6 +219,7 @@ fn links(
     allowed: &BTreeSet<Label>,
     excluded: &BTreeSet<Label>,
     own: &BTreeSet<EdgeKey>,
+    metered: &BTreeSet<&str>,
     cost: impl Fn(Option<u32>, Option<EdgeKey>) -> Option<u32>,
 ) -> Vec<RouteEdge> {
     let handles: BTreeMap<&Label, &Arc<Edge>> =
@@ -224,7 +229,8 @@ fn links(
         let is_own = a == mesh.topology.own() || b == mesh.topology.own();
         let own = handles.get(name).map(|edge| Arc::clone(edge));
         let cost = cost(announced, own.as_ref().map(|edge| edge.key()))?;
-        (!is_own || own.is_some()).then_some(RouteEdge { a, b, cost, own })
+        let is_metered = metered.contains(name.as_str());
+        (!is_own || own.is_some()).then_some(RouteEdge { a, b, cost, own, is_metered })
     };
     usable.filter_map(link).collect()
 }

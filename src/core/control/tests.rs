@@ -1,7 +1,7 @@
 //! Tests of the control half: brokers in a line or a ring, records passed by hand.
 
 use crate::fixtures::{head, label, node, principal, section};
-use crate::table::{Match, Member, Table, choose};
+use crate::table::{Health, Match, Member, Table, choose};
 use std::collections::VecDeque;
 
 use super::*;
@@ -381,13 +381,13 @@ fn queue_groups_prefer_members_here_and_go_by_name() {
     world.subscribe(2, &far, 1, "o.*", Some("g"));
     let group = |world: &World| world.find(1, "tenantA", "o.x").groups.into_iter().next().unwrap();
     let found = group(&world);
-    assert!(matches!(choose(&found, 0, |_| true), Some(Member::Remote(_))));
+    assert!(matches!(choose(&found, 0, |_| true, |_| Health::Good), Some(Member::Remote(_))));
     world.subscribe(1, &near, 1, "o.>", Some("g"));
     world.subscribe(1, &near, 2, "o.x", Some("g"));
     let found = group(&world);
     assert_eq!((found.locals.len(), found.remotes.len()), (2, 1), "one group over all matching filters");
     for turn in 0..4 {
-        assert!(matches!(choose(&found, turn, |_| true), Some(Member::Local(_))));
+        assert!(matches!(choose(&found, turn, |_| true, |_| Health::Good), Some(Member::Local(_))));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Remembers, by reply subject, the route back to requesters at other brokers. The number of these routes is limited, and unused
 //! ones expire.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,7 +9,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use crate::limits::{
-    REPLY_ROUTE_MS, REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTES_MAX, REPLY_ROUTES_RESERVED_PARTS, SWEPT_ENTRIES_MAX,
+    REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTE_SHORT_MS, REPLY_ROUTES_MAX, REPLY_ROUTES_RESERVED_PARTS, SWEPT_ENTRIES_MAX,
 };
 use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved, Trim as _};
@@ -50,9 +51,16 @@ struct Entry {
     route: ReplyRoute,
     used: Time,
     lifetime_ms: u64,
+    is_answered: bool,
 }
 
 impl Entry {
+    /// Returns false if nobody is likely to use the route again.
+    fn is_wanted(&self, now: Time) -> bool {
+        let is_done = self.is_answered && now >= self.used.plus_millis(REPLY_ROUTE_SHORT_MS);
+        !is_done && !self.is_expired(now)
+    }
+
     fn is_expired(&self, now: Time) -> bool {
         now >= self.used.plus_millis(self.lifetime_ms)
     }
@@ -75,14 +83,23 @@ impl Held {
         let _ = self.reserve(0);
     }
 
-    /// Removes the quarter of the routes that was not used for the longest time. So one walk makes room for many new routes.
-    fn forget_oldest(&mut self, now: Time) {
-        let mut uses: Vec<Time> = self.routes.values().map(|entry| entry.used).collect();
-        if !uses.is_empty() {
-            let last = *uses.select_nth_unstable(self.routes.len() / 4).1;
-            self.retain(|entry| entry.used > last && !entry.is_expired(now));
-            self.routes.shrink_to(2 * self.routes.len());
+    /// Removes at least a quarter of the routes, so that one walk makes room for many new ones. Unwanted routes go first. Then the
+    /// brokers with the most routes lose those that were not used for the longest time.
+    fn evict(&mut self, now: Time) {
+        let kept_max = self.routes.len() * 3 / 4;
+        let mut uses: HashMap<BrokerIndex, Vec<Time>> = HashMap::new();
+        for entry in self.routes.values().filter(|entry| entry.is_wanted(now)) {
+            uses.entry(entry.route.origin).or_default().push(entry.used);
         }
+        let part = fair_part(uses.values().map(Vec::len).collect(), kept_max);
+        let mut last_evicted: HashMap<BrokerIndex, Time> = HashMap::new();
+        for (origin, uses) in uses.iter_mut().filter(|(_, uses)| uses.len() > part) {
+            last_evicted.insert(*origin, *uses.select_nth_unstable_by_key(part, |used| Reverse(*used)).1);
+        }
+
+        let is_recent = |entry: &Entry| last_evicted.get(&entry.route.origin).is_none_or(|last| entry.used > *last);
+        self.retain(|entry| entry.is_wanted(now) && is_recent(entry));
+        self.routes.shrink_to(2 * self.routes.len());
     }
 
     /// Reserves memory for the routes and `more` bytes. Returns false if there is no room.
@@ -98,6 +115,20 @@ impl Held {
     }
 }
 
+/// Returns the largest limit for each of `counts` with which their sum is at most `total`. This is their max-min fair share.
+fn fair_part(mut counts: Vec<usize>, mut total: usize) -> usize {
+    counts.sort_unstable();
+    let mut left = counts.len();
+    for count in counts {
+        if count * left > total {
+            return total / left;
+        }
+        total -= count;
+        left -= 1;
+    }
+    usize::MAX
+}
+
 /// Returns the memory of one route, in bytes.
 const fn held_bytes(subject: &str) -> usize {
     subject.len() + REPLY_ROUTE_RESERVED_BYTES
@@ -111,25 +142,20 @@ impl ReplyRoutes {
         Self { len: AtomicUsize::new(0), held: Mutex::new(held) }
     }
 
-    /// Stores the route of replies to `subject`. A full map first forgets its oldest routes. Returns false if the tenant
-    /// still has no memory for it.
-    pub fn remember(&self, subject: &str, route: ReplyRoute, now: Time) -> bool {
-        self.remember_for(REPLY_ROUTE_MS, subject, route, now)
-    }
-
-    /// Same as [`Self::remember`], with another lifetime than [`REPLY_ROUTE_MS`].
-    pub(crate) fn remember_for(&self, lifetime_ms: u64, subject: &str, route: ReplyRoute, now: Time) -> bool {
+    /// Stores the route of replies to `subject`, until it was unused for `lifetime_ms`. A full map first evicts other routes.
+    /// Returns false if the tenant still has no memory for it.
+    pub fn remember(&self, subject: &str, route: ReplyRoute, lifetime_ms: u64, now: Time) -> bool {
         let mut held = self.held.lock();
         if !held.routes.contains_key(subject) {
             if !held.has_room(subject) {
-                held.forget_oldest(now);
+                held.evict(now);
                 if !held.has_room(subject) {
                     return false;
                 }
             }
             held.bytes += held_bytes(subject);
         }
-        held.routes.insert(Box::from(subject), Entry { route, used: now, lifetime_ms });
+        held.routes.insert(Box::from(subject), Entry { route, used: now, lifetime_ms, is_answered: false });
         self.len.store(held.routes.len(), Ordering::Release);
         true
     }
@@ -169,6 +195,7 @@ impl ReplyRoutes {
             return None;
         }
         entry.used = now;
+        entry.is_answered = true;
         Some(entry.route)
     }
 
@@ -198,13 +225,14 @@ mod tests {
     use crate::keys::TenantKey;
     use crate::quota::memory::{MemoryBounds, Pool};
 
+    const LIFETIME_MS: u64 = REPLY_ROUTE_SHORT_MS;
     const ROUTE: ReplyRoute = ReplyRoute { origin: BrokerIndex(3), token: 9 };
 
     #[test]
-    fn reply_routes_live_thirty_seconds_after_their_last_use() {
+    fn reply_routes_last_for_their_lifetime_after_their_last_use() {
         let routes = ReplyRoutes::default();
         assert_eq!(routes.find("r", Time(0)), None);
-        assert!(routes.remember("r", ROUTE, Time(0)));
+        assert!(routes.remember("r", ROUTE, LIFETIME_MS, Time(0)));
         assert_eq!(routes.find("r", Time::from_millis(29_000)), Some(ROUTE));
         assert_eq!(routes.find("r", Time::from_millis(58_000)), Some(ROUTE), "renewed by use");
         assert_eq!(routes.find("r", Time::from_millis(88_001)), None);
@@ -215,12 +243,12 @@ mod tests {
         let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
         let routes = ReplyRoutes::charged_to(pool.open(TenantKey(0)));
         let subject = |number: usize| format!("{number:0>1000}");
-        assert!((0..5_000).all(|n| routes.remember(&subject(n), ROUTE, Time(n as u64))));
+        assert!((0..5_000).all(|n| routes.remember(&subject(n), ROUTE, LIFETIME_MS, Time(n as u64))));
         let remembered = routes.len.load(Ordering::Acquire);
         assert!((150..250).contains(&remembered), "{remembered}");
         assert!(pool.reserved() <= 256 << 10);
         assert_eq!(routes.find(&subject(4_999), Time(5_000)), Some(ROUTE));
-        while routes.sweep(Time::from_millis(2 * REPLY_ROUTE_MS)) {}
+        while routes.sweep(Time::from_millis(2 * LIFETIME_MS)) {}
         assert_eq!(pool.reserved(), 0);
     }
 
@@ -228,26 +256,44 @@ mod tests {
     fn a_full_table_forgets_the_oldest_routes() {
         let routes = ReplyRoutes::default();
         let last = REPLY_ROUTES_MAX as u64;
-        assert!((0..=last).all(|n| routes.remember(&format!("r{n}"), ROUTE, Time(n))));
-        let found = [0, last / 4, last / 4 + 1, last].map(|n| routes.find(&format!("r{n}"), Time(last)).is_some());
+        assert!((0..=last).all(|n| routes.remember(&format!("r{n}"), ROUTE, LIFETIME_MS, Time(n))));
+        let found = [0, last / 4 - 1, last / 4, last].map(|n| routes.find(&format!("r{n}"), Time(last)).is_some());
         assert_eq!(found, [false, false, true, true]);
+    }
+
+    #[test]
+    fn a_full_table_evicts_answered_routes_first_and_then_those_of_the_largest_broker() {
+        let routes = ReplyRoutes::default();
+        let of_quiet_broker = ReplyRoute { origin: BrokerIndex(4), token: 1 };
+        assert!(routes.remember("slow", of_quiet_broker, IN_TRANSIT_MS, Time(0)));
+        assert!(routes.remember("done", of_quiet_broker, IN_TRANSIT_MS, Time(1)));
+        assert!(routes.find("done", Time(2)).is_some());
+
+        let later = |number: u64| Time(Time::from_millis(2 * LIFETIME_MS).0 + number);
+        let flood = 3 * REPLY_ROUTES_MAX as u64;
+        assert!((0..flood).all(|n| routes.remember(&format!("r{n}"), ROUTE, IN_TRANSIT_MS, later(n))));
+        let newest = format!("r{}", flood - 1);
+        let awaited = ["slow", "done", "r0", &newest].map(|subject| routes.are_awaited(subject, later(flood)));
+        assert_eq!(awaited, [true, false, false, true]);
     }
 
     #[test]
     fn requests_in_transit_outlast_a_queue_but_displace_no_newer_route() {
         let routes = ReplyRoutes::default();
         let last = REPLY_ROUTES_MAX as u64;
-        assert!((1..last).all(|n| routes.remember_for(IN_TRANSIT_MS, &format!("r{n}"), ROUTE, Time(n))));
-        let later = Time::from_millis(4 * REPLY_ROUTE_MS);
-        assert!(routes.remember("new", ROUTE, later) && routes.remember("newer", ROUTE, later));
+        assert!((1..last).all(|n| routes.remember(&format!("r{n}"), ROUTE, IN_TRANSIT_MS, Time(n))));
+        let later = Time::from_millis(4 * LIFETIME_MS);
+        assert!(
+            routes.remember("new", ROUTE, LIFETIME_MS, later) && routes.remember("newer", ROUTE, LIFETIME_MS, later)
+        );
         assert_eq!(["r1", "r60000", "new"].map(|subject| routes.are_awaited(subject, later)), [false, true, true]);
     }
 
     #[test]
     fn expired_routes_go_in_pieces_and_leave_no_memory_behind() {
         let routes = ReplyRoutes::default();
-        assert!((0..5_000).all(|number| routes.remember(&number.to_string(), ROUTE, Time(0))));
-        let end = Time::from_millis(REPLY_ROUTE_MS);
+        assert!((0..5_000).all(|number| routes.remember(&number.to_string(), ROUTE, LIFETIME_MS, Time(0))));
+        let end = Time::from_millis(LIFETIME_MS);
         assert!(routes.sweep(end));
         assert_eq!(routes.len.load(Ordering::Acquire), 5_000 - SWEPT_ENTRIES_MAX);
         while routes.sweep(end) {}

@@ -20,8 +20,6 @@ pub const MQTT_EXPIRY_SLACK_MS: u64 = 100;
 pub const MQTT_PARKED_SECONDS_MAX: u32 = 86_400;
 /// Maximum size of the notes that wait for one session, in bytes: the largest page of retained messages, twice.
 pub const SESSION_NOTES_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Number of members of a queue group among which one message looks for a connected one. It bounds the work of a publish.
-pub const GROUP_PARKED_PROBES_MAX: usize = 64;
 /// Time that a device has for TLS, and then again for its `CONNECT`, in milliseconds. A small processor needs many seconds for each
 /// signature. A waiting handshake still gives way to a new one when all places are taken.
 pub const MQTT_HANDSHAKE_MS_MAX: u64 = 60_000;

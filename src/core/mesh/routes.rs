@@ -14,7 +14,7 @@ use crate::guard::{Guard, off};
 use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, MISSED_MS_MAX};
 use crate::mesh::edge::{Edge, EdgeKey};
 use crate::mesh::reachability::{Graph, Transit, search};
-use crate::name::{NodeId, REPLY_TOKEN, RawName};
+use crate::name::{Label, NodeId, REPLY_TOKEN, RawName};
 use crate::time::Time;
 
 mod confined;
@@ -112,9 +112,17 @@ pub struct Hop {
     pub edge: Arc<Edge>,
     /// Cost of the whole path.
     pub cost: u32,
+    /// True if the plan calls an edge of the path metered.
+    crosses_metered: bool,
 }
 
 impl Hop {
+    /// Returns true if an edge of the path is paid by the byte.
+    #[must_use]
+    pub fn is_metered(&self) -> bool {
+        self.crosses_metered || self.edge.is_metered()
+    }
+
     /// Returns the round-trip time of the path by its cost, in milliseconds. Metrics raise it, and a new edge lacks its part.
     #[must_use]
     pub fn round_trip_ms(&self) -> u64 {
@@ -153,6 +161,7 @@ pub struct Routes {
     missed: BTreeMap<BrokerIndex, Time>,
     cuts: Cuts,
     confined: Option<Arc<Confined>>,
+    brokers: Option<Arc<Brokers>>,
 }
 
 impl Routes {
@@ -183,6 +192,22 @@ impl Routes {
     #[must_use]
     pub(crate) fn with_confined(self, confined: Option<Arc<Confined>>) -> Self {
         Self { confined, ..self }
+    }
+
+    /// Adds the names of the brokers.
+    #[must_use]
+    pub(crate) fn with_brokers(self, brokers: Arc<Brokers>) -> Self {
+        Self { brokers: Some(brokers), ..self }
+    }
+
+    /// Returns the region of a broker.
+    pub(crate) fn region(&self, broker: BrokerIndex) -> Option<&Label> {
+        self.brokers.as_ref()?.name(broker).map(NodeId::region)
+    }
+
+    /// Returns the region of this broker.
+    pub(crate) fn own_region(&self) -> Option<&Label> {
+        self.region(self.brokers.as_ref()?.own()?)
     }
 
     /// Returns the confined brokers, if the tenant has any.
@@ -252,6 +277,12 @@ impl Routes {
         self.missed.contains_key(&broker)
     }
 
+    /// Returns true if any broker is [missed](Self::is_missed).
+    #[must_use]
+    pub fn has_missed(&self) -> bool {
+        !self.missed.is_empty()
+    }
+
     /// Returns true if `broker` has a next hop, or is [missed](Self::is_missed). New acknowledged messages are kept for it.
     #[must_use]
     pub fn is_routed_or_missed(&self, broker: BrokerIndex) -> bool {
@@ -274,7 +305,9 @@ impl Routes {
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let same = |(a, b): (&Option<Hop>, &Option<Hop>)| match (a, b) {
-            (Some(a), Some(b)) => a.cost == b.cost && a.edge.key() == b.edge.key(),
+            (Some(a), Some(b)) => {
+                a.cost == b.cost && a.edge.key() == b.edge.key() && a.crosses_metered == b.crosses_metered
+            }
             (None, None) => true,
             _ => false,
         };
@@ -351,12 +384,14 @@ pub struct RouteEdge {
     pub cost: u32,
     /// This node's handle if it is one of the ends.
     pub own: Option<Arc<Edge>>,
+    /// True if the edge is paid by the byte.
+    pub is_metered: bool,
 }
 
 impl RouteEdge {
     /// Returns an edge for a search that asks only which brokers are joined.
     pub(crate) const fn between([a, b]: [BrokerIndex; 2]) -> Self {
-        Self { a, b, cost: 1, own: None }
+        Self { a, b, cost: 1, own: None, is_metered: false }
     }
 }
 
@@ -390,6 +425,7 @@ struct Exit<'l> {
     to: BrokerIndex,
     cost: u32,
     edge: &'l Arc<Edge>,
+    is_metered: bool,
 }
 
 /// Path that the search has found. The order of the fields is the order of preference.
@@ -399,6 +435,7 @@ struct Path {
     /// Position of the first edge among the exits, which are sorted by name.
     exit: usize,
     to: BrokerIndex,
+    is_metered: bool,
 }
 
 /// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question. Among paths
@@ -410,7 +447,7 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
     let mut exits = Vec::new();
     for (to, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
-            exits.push(Exit { to: *to, cost: link.cost, edge });
+            exits.push(Exit { to: *to, cost: link.cost, edge, is_metered: link.is_metered });
         }
     }
     exits.sort_by_key(|exit| exit.edge.name());
@@ -419,7 +456,7 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
     let mut hops: Vec<Option<Hop>> = vec![None; brokers];
     let mut paths = BinaryHeap::new();
     for (position, exit) in exits.iter().enumerate() {
-        paths.push(Reverse(Path { cost: exit.cost, exit: position, to: exit.to }));
+        paths.push(Reverse(Path { cost: exit.cost, exit: position, to: exit.to, is_metered: exit.is_metered }));
     }
     while let Some(Reverse(path)) = paths.pop() {
         let Some(slot @ None) = hops.get_mut(path.to.0 as usize) else { continue };
@@ -427,10 +464,12 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
         if path.to == own {
             continue;
         }
-        *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost });
+        *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost, crosses_metered: path.is_metered });
         for (next, link) in adjacency.of(path.to) {
             if *next != own && transit.as_ref().is_none_or(|transit| transit.allows(path.to, *next)) {
-                paths.push(Reverse(Path { cost: path.cost.saturating_add(link.cost), exit: path.exit, to: *next }));
+                let cost = path.cost.saturating_add(link.cost);
+                let is_metered = path.is_metered || link.is_metered;
+                paths.push(Reverse(Path { cost, exit: path.exit, to: *next, is_metered }));
             }
         }
     }

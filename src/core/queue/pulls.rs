@@ -93,7 +93,6 @@ pub struct SessionPulls {
     step_bytes: u64,
     /// True if the home has given pulls up since the last call of [`Self::take_given_up`].
     has_given_up: bool,
-    turn: usize,
 }
 
 impl SessionPulls {
@@ -109,7 +108,6 @@ impl SessionPulls {
             owed_to: VecDeque::new(),
             step_bytes: CREDIT_BYTES_MAX,
             has_given_up: false,
-            turn: 0,
         }
     }
 
@@ -138,12 +136,6 @@ impl SessionPulls {
     /// Notes a window that the home is given. Credit must leave before the smallest one is full.
     pub fn note_window(&mut self, window_bytes: u64) {
         self.step_bytes = self.step_bytes.min(window_bytes / 4).max(1);
-    }
-
-    /// Returns a number that chooses among the session's members of a queue group. Each call returns the next one.
-    pub const fn next_turn(&mut self) -> usize {
-        self.turn = self.turn.wrapping_add(1);
-        self.turn
     }
 
     /// Notes a message of `bytes` bytes for an inbox, from the store at the broker `from`.

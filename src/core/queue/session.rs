@@ -480,6 +480,11 @@ impl Subscription {
         self.delivered.load(Ordering::Relaxed) >= self.max.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of messages that it has got.
+    pub fn delivered(&self) -> u64 {
+        self.delivered.load(Ordering::Relaxed)
+    }
+
     /// Returns true if there is no maximum.
     pub fn is_endless(&self) -> bool {
         self.max.load(Ordering::Relaxed) == u64::MAX

@@ -1,9 +1,15 @@
 //! Choice of the one member of a queue group that gets a message.
+//!
+//! The *candidates* are the nearest members, and those that are almost as near and in the same region. Messages rotate among
+//! them by weighted round robin, in which a broker weighs as much as its members. A broker with an impaired path loses its turn.
 
 use std::sync::Arc;
 
-use super::GroupMatch;
-use crate::limits::GROUP_PARKED_PROBES_MAX;
+use smallvec::SmallVec;
+
+use super::{GroupMatch, RemoteMembers};
+use crate::hash::mix;
+use crate::limits::GROUP_PROBES_MAX;
 use crate::mesh::routes::BrokerIndex;
 use crate::queue::session::Subscription;
 
@@ -16,43 +22,108 @@ pub enum Member<'m> {
     Remote(BrokerIndex),
 }
 
-/// Picks the member for one message: a local one if possible, otherwise one of the nearest brokers, in proportion to their
-/// members. `turn` spreads the choice. `may` filters local members, for instance a publisher that wants no echo. A parked member is the
-/// last choice.
-#[must_use]
-pub fn choose<'m>(group: &'m GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<Member<'m>> {
-    let local = choose_local(group, turn, may);
-    let remote = || {
-        let cost = group.remotes.first()?.cost;
-        let mut nearest = group.remotes.iter().take_while(|remote| remote.cost == cost);
-        let members = nearest.clone().map(|remote| u64::from(remote.members)).sum::<u64>().max(1);
-        let mut before = turn % members;
-        let chosen = nearest.find(|remote| {
-            let is_chosen = before < u64::from(remote.members);
-            before = before.saturating_sub(u64::from(remote.members));
-            is_chosen
-        });
-        chosen.map(|remote| Member::Remote(remote.broker))
-    };
-    match local {
-        Some(sub) if !sub.session().is_parked() => Some(Member::Local(sub)),
-        parked => remote().or_else(|| parked.map(Member::Local)),
-    }
+/// State of the path to a broker with members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// Nothing is known to be wrong.
+    Good,
+    /// A new message would wait behind a long queue.
+    Congested,
+    /// There is no route, or an edge of it does not answer.
+    Silent,
 }
 
-/// Picks a member on this broker for a message that another broker has sent here.
+/// Picks the member for one message. `seed` should differ from message to message.
+///
+/// `may` filters local members, for instance a publisher that wants no echo. A parked member is the last choice. `health` is asked
+/// only if there is a choice between brokers.
 #[must_use]
-pub fn choose_local(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
-    let chosen = choose_allowed(group, turn, &may)?;
+pub fn choose<'m>(
+    group: &'m GroupMatch,
+    seed: u64,
+    may: impl Fn(&Subscription) -> bool,
+    health: impl Fn(BrokerIndex) -> Health,
+) -> Option<Member<'m>> {
+    let turn = group.next_turn(seed);
+    let local = local_at(group, turn, &may);
+    let has_local = local.is_some_and(|sub| !sub.session().is_parked());
+    let is_candidate =
+        |remote: &&RemoteMembers| if has_local { remote.shares_with_locals } else { remote.shares_without_locals };
+    let candidates = group.remotes.iter().filter(is_candidate);
+    if candidates.clone().next().is_none() {
+        return local.map(Member::Local);
+    }
+    let locals = if has_local { group.locals.len() as u64 } else { 0 };
+    let member = |place| match place {
+        Place::Local(position) => local_at(group, position, &may).map(Member::Local),
+        Place::Remote(broker) => Some(Member::Remote(broker)),
+    };
+
+    let first = place_at(turn, locals, candidates.clone())?;
+    let Place::Remote(broker) = first else { return member(first) };
+    let impairment = if group.is_spread() { health(broker) } else { Health::Good };
+    if impairment == Health::Good {
+        return member(first);
+    }
+
+    // A queue that only delays a message is no reason to pay for its bytes.
+    let is_usable = |remote: &&RemoteMembers| {
+        (impairment == Health::Silent || !remote.is_metered) && health(remote.broker) == Health::Good
+    };
+    let others: SmallVec<[_; 4]> = candidates.take(GROUP_PROBES_MAX).filter(is_usable).collect();
+    // The turns of one broker follow a pattern, which must not select the same substitute each time.
+    let substitute = place_at(mix(turn), locals, others.iter().copied());
+    let farther = || {
+        let mut farther = group.remotes.iter().filter(|remote| !is_candidate(remote)).take(GROUP_PROBES_MAX);
+        farther.find(is_usable).map(|remote| Place::Remote(remote.broker))
+    };
+    member(substitute.or_else(farther).unwrap_or(first))
+}
+
+/// Picks a member on this broker for a message that another broker has sent here. `seed` is as for [`choose`].
+#[must_use]
+pub fn choose_local(group: &GroupMatch, seed: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+    // The origin may have used the same seed. If both choices followed the same number, some members would get nothing.
+    local_at(group, group.next_turn(!seed), may)
+}
+
+/// Owner of a turn in the rotation.
+#[derive(Clone, Copy)]
+enum Place {
+    /// The local member at this position of their own rotation.
+    Local(u64),
+    Remote(BrokerIndex),
+}
+
+/// Returns the owner of a turn among `locals` local members and the members of `remotes`, or `None` if there are no members.
+fn place_at<'r>(turn: u64, locals: u64, remotes: impl Iterator<Item = &'r RemoteMembers> + Clone) -> Option<Place> {
+    let members = locals + remotes.clone().map(|remote| u64::from(remote.members)).sum::<u64>();
+    let position = turn.checked_rem(members)?;
+    let Some(mut before) = position.checked_sub(locals) else {
+        let rounds = turn / members;
+        return Some(Place::Local(rounds * locals + position));
+    };
+    for remote in remotes {
+        match before.checked_sub(u64::from(remote.members)) {
+            Some(rest) => before = rest,
+            None => return Some(Place::Remote(remote.broker)),
+        }
+    }
+    None
+}
+
+/// Returns the local member whose turn it is, or the next one that is connected.
+fn local_at(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+    let chosen = allowed_at(group, turn, &may)?;
     if !chosen.session().is_parked() {
         return Some(chosen);
     }
-    let probes = 0..group.locals.len().min(GROUP_PARKED_PROBES_MAX) as u64;
+    let probes = 0..group.locals.len().min(GROUP_PROBES_MAX) as u64;
     let mut next = probes.filter_map(|offset| pick(&group.locals, turn.wrapping_add(offset)));
     next.find(|sub| !sub.session().is_parked() && may(sub)).or(Some(chosen))
 }
 
-fn choose_allowed(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+fn allowed_at(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
     let first = pick(&group.locals, turn)?;
     if may(first) {
         return Some(first);
@@ -64,4 +135,92 @@ fn choose_allowed(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> 
 fn pick<T>(list: &[T], turn: u64) -> Option<&T> {
     let len = u64::try_from(list.len()).ok().filter(|len| *len > 0)?;
     list.get(usize::try_from(turn % len).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::mesh::edge::{Edge, EdgeKey};
+    use crate::mesh::routes::{Brokers, RouteEdge, Routes, compute};
+    use crate::name::{Label, NodeId, QueueGroup};
+
+    const OWN: BrokerIndex = BrokerIndex(0);
+
+    /// Neighbour of `a/own`: its name, its members, the cost of its edge, and whether that is metered.
+    type Neighbour = (&'static str, u32, u32, bool);
+
+    /// Returns a group without local members. The neighbours must be sorted by name, and get the numbers from 1 on.
+    fn group(neighbours: &[Neighbour]) -> GroupMatch {
+        let node = |name| NodeId::parse(name).unwrap();
+        let brokers = Brokers::new(neighbours.iter().map(|one| node(one.0)).chain([node("a/own")]), &node("a/own"));
+        let link = |(&(name, _, cost, is_metered), number): (&Neighbour, u32)| {
+            let edge = Edge::new(EdgeKey(number), Label::parse(&format!("e{number}")).unwrap(), node(name));
+            RouteEdge { a: OWN, b: BrokerIndex(number), cost, own: Some(Arc::new(edge)), is_metered }
+        };
+        let links: Vec<_> = neighbours.iter().zip(1..).map(link).collect();
+        let hops = compute(brokers.len(), OWN, &links, None);
+        let routes = Routes::new(hops, Arc::default(), Arc::default()).with_brokers(Arc::new(brokers));
+
+        let mut group = GroupMatch::new(QueueGroup::parse("w").unwrap());
+        for (neighbour, number) in neighbours.iter().zip(1..) {
+            group.add_remote(RemoteMembers::new(BrokerIndex(number), neighbour.1, &routes));
+        }
+        group.mark_candidates(&routes);
+        group
+    }
+
+    /// Returns the number of 1,200 messages that each broker gets, while the `impaired` ones have that health.
+    fn parts(group: &GroupMatch, impaired: &[(u32, Health)]) -> Vec<(u32, u32)> {
+        let health =
+            |broker: BrokerIndex| impaired.iter().find(|one| one.0 == broker.0).map_or(Health::Good, |one| one.1);
+        let mut parts = BTreeMap::new();
+        for seed in 0..1_200 {
+            let Some(Member::Remote(broker)) = choose(group, seed, |_| true, health) else { panic!("no member") };
+            *parts.entry(broker.0).or_default() += 1;
+        }
+        parts.into_iter().collect()
+    }
+
+    #[test]
+    fn the_nearest_region_shares_by_members_within_a_short_unmetered_detour() {
+        let neighbours = [("b/1", 1, 2, false), ("b/2", 3, 6, false), ("b/3", 1, 7, false), ("b/4", 1, 3, true)];
+        assert_eq!(parts(&group(&neighbours), &[]), [(1, 300), (2, 900)]);
+        assert_eq!(parts(&group(&[("b/1", 1, 2, false), ("c/1", 1, 3, false)]), &[]), [(1, 1_200)]);
+    }
+
+    #[test]
+    fn matches_that_serve_one_message_each_spread_them_for_any_stride_of_seeds() {
+        for stride in [1, 2, 4, 1 << 32] {
+            let neighbours = [("b/1", 1, 1, false), ("b/2", 1, 1, false)];
+            let is_first = |seed: &u64| {
+                let group = group(&neighbours);
+                matches!(
+                    choose(&group, seed * stride, |_| true, |_| Health::Good),
+                    Some(Member::Remote(BrokerIndex(1)))
+                )
+            };
+            let first = (0..400).filter(is_first).count();
+            assert!((170..=230).contains(&first), "{stride}: {first}");
+        }
+    }
+
+    #[test]
+    fn an_impaired_broker_loses_its_turns_to_the_other_candidates_and_then_to_farther_brokers() {
+        let group = group(&[("b/1", 1, 1, false), ("b/2", 1, 1, false), ("b/3", 1, 1, false), ("c/1", 1, 9, false)]);
+        let without_first = parts(&group, &[(1, Health::Silent)]);
+        assert!(matches!(without_first[..], [(2, 560..=640), (3, 560..=640)]), "{without_first:?}");
+        let near = [(1, Health::Silent), (2, Health::Congested), (3, Health::Congested)];
+        assert_eq!(parts(&group, &near), [(4, 1_200)]);
+        let all = [&near[..], &[(4, Health::Congested)]].concat();
+        assert_eq!(parts(&group, &all), [(1, 400), (2, 400), (3, 400)]);
+    }
+
+    #[test]
+    fn only_silence_diverts_messages_onto_a_metered_path() {
+        let group = group(&[("b/1", 1, 1, false), ("c/1", 1, 9, true)]);
+        assert_eq!(parts(&group, &[(1, Health::Congested)]), [(1, 1_200)]);
+        assert_eq!(parts(&group, &[(1, Health::Silent)]), [(2, 1_200)]);
+    }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+use super::group::{GroupMatch, RemoteMembers};
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Bookmark, Visitor};
 use super::withheld::{Withheld, Withholding};
@@ -32,50 +33,6 @@ pub struct SessionTarget {
     pub form: NameForm,
     /// The subscriptions.
     pub subs: SmallVec<[Arc<Subscription>; 2]>,
-}
-
-/// Queue group with its members.
-#[derive(Debug)]
-pub struct GroupMatch {
-    /// The group's name.
-    pub name: QueueGroup,
-    /// Members on this broker.
-    pub locals: SmallVec<[Arc<Subscription>; 1]>,
-    /// Brokers with members, nearest first, then by number.
-    pub remotes: SmallVec<[RemoteMembers; 1]>,
-    /// One of the unreachable brokers with members.
-    unreached_at: Option<BrokerIndex>,
-}
-
-impl GroupMatch {
-    /// Returns true if all its members are at unreachable brokers.
-    fn is_unreached(&self) -> bool {
-        self.locals.is_empty() && self.remotes.is_empty()
-    }
-
-    /// Adds a broker with members, or further members of a known broker.
-    fn add_remote(&mut self, remote: RemoteMembers) {
-        let place = |one: &RemoteMembers| (one.cost, one.broker);
-        match self.remotes.binary_search_by_key(&place(&remote), place) {
-            Ok(at) => {
-                if let Some(known) = self.remotes.get_mut(at) {
-                    known.members += remote.members;
-                }
-            }
-            Err(at) => self.remotes.insert(at, remote),
-        }
-    }
-}
-
-/// Broker with members of a queue group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RemoteMembers {
-    /// The broker.
-    pub broker: BrokerIndex,
-    /// Approximate number of its members.
-    pub members: u32,
-    /// Cost of the path to it.
-    pub cost: u32,
 }
 
 /// All subscribers to one name.
@@ -421,10 +378,8 @@ impl<'t> Search<'t> {
         self.found.matched.subscriptions += 1;
         match &interest.queue {
             Some(name) => {
-                let broker = interest.broker;
-                let members = interest.members.count();
-                let cost = self.table.routes.hop(broker).map_or(u32::MAX, |hop| hop.cost);
-                self.found.matched.add_to(name, |group| group.add_remote(RemoteMembers { broker, members, cost }));
+                let remote = RemoteMembers::new(interest.broker, interest.members.count(), &self.table.routes);
+                self.found.matched.add_to(name, |group| group.add_remote(remote));
             }
             None => {
                 self.found.brokers.push(interest.broker);
@@ -521,6 +476,9 @@ impl<'t> Search<'t> {
         brokers.extend(&unsynced);
         responding.extend(unsynced);
         let routes = &table.routes;
+        for group in &mut matched.groups {
+            group.mark_candidates(routes);
+        }
         brokers.sort_unstable();
         brokers.dedup();
         responding.sort_unstable();
@@ -585,12 +543,7 @@ impl Match {
     fn add_to(&mut self, name: &QueueGroup, add: impl FnOnce(&mut GroupMatch)) {
         let known = self.group_places.find(&self.groups, name, |group| group.name == *name);
         let place = known.unwrap_or_else(|| {
-            self.groups.push(GroupMatch {
-                name: name.clone(),
-                locals: SmallVec::new(),
-                remotes: SmallVec::new(),
-                unreached_at: None,
-            });
+            self.groups.push(GroupMatch::new(name.clone()));
             self.group_places.add_last(&self.groups, |group| group.name.clone());
             if let Some(withheld) = &mut self.withheld {
                 withheld.serve(name);

@@ -184,7 +184,6 @@ pub struct LaneReader {
     newest_lane: u32,
     /// Bytes held by the lanes of this stream.
     held: usize,
-    turn: u64,
     deliverer: Deliverer,
     /// Queue of lanes that need more turns for data that has arrived.
     behind: VecDeque<u32>,
@@ -210,7 +209,6 @@ impl LaneReader {
             lanes: HashMap::new(),
             newest_lane: 0,
             held: 0,
-            turn: 0,
             behind: VecDeque::new(),
             lists: Arc::default(),
         }
@@ -274,14 +272,8 @@ impl LaneReader {
         // An error is returned last, because the memory of the lane must be accounted in any case.
         let taken = match lane.tenant.clone() {
             Some(tenant) => {
-                let mut turn = Turn {
-                    incoming: &self.incoming,
-                    tenant: &tenant,
-                    now,
-                    number: &mut self.turn,
-                    deliverer: self.deliverer,
-                    arrivals,
-                };
+                let mut turn =
+                    Turn { incoming: &self.incoming, tenant: &tenant, now, deliverer: self.deliverer, arrivals };
                 lane.on_bytes(bytes, &mut turn)
             }
             None => Ok(()),
@@ -383,8 +375,6 @@ struct Turn<'t> {
     incoming: &'t Incoming,
     tenant: &'t Arc<Tenant>,
     now: Time,
-    /// Number of the last message. It selects the members of queue groups.
-    number: &'t mut u64,
     deliverer: Deliverer,
     arrivals: &'t mut Arrivals,
 }

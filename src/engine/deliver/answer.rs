@@ -100,5 +100,5 @@ fn deliver(call: &Call, answer: &Message<'_>, now: Time, batch: &mut Batch) -> b
         message.counters().dropped(DropReason::Congested, 1);
         return false;
     }
-    batch.deliver_to_each(&subs, 0, &message)
+    batch.deliver_to_each(&subs, &message)
 }

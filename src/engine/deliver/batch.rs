@@ -168,11 +168,12 @@ impl Batch {
         self.deliver(sub.session(), sub.form(), std::iter::once(sub), message)
     }
 
-    /// Collects the message for the subscriptions of one session, once for each queue group. `turn` chooses the members. Returns false
-    /// if none takes it.
-    pub(crate) fn deliver_to_each(&mut self, subs: &[&Arc<Subscription>], turn: usize, message: &Message<'_>) -> bool {
+    /// Collects the message for the subscriptions of one session, once for each queue group. Returns false if none takes it.
+    pub(crate) fn deliver_to_each(&mut self, subs: &[&Arc<Subscription>], message: &Message<'_>) -> bool {
         let mut is_delivered = false;
-        for sub in subs.iter().filter(|sub| has_turn(sub, subs, turn)) {
+        // All are chosen first, because a delivery passes the turn on.
+        let chosen: SmallVec<[_; 2]> = subs.iter().filter(|sub| has_turn(sub, subs)).collect();
+        for sub in chosen {
             is_delivered |= self.deliver_to(sub, message);
         }
         is_delivered
@@ -369,10 +370,13 @@ impl Batch {
 }
 
 /// Returns false if another one of a session's subscriptions gets the message for the same queue group.
-fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>], turn: usize) -> bool {
+fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>]) -> bool {
     let Some(group) = sub.queue() else { return true };
     let members = || subs.iter().filter(|other| other.queue() == Some(group));
-    members().nth(turn % members().count().max(1)).is_some_and(|chosen| Arc::ptr_eq(chosen, sub))
+    // The group's own deliveries count the turns, so that messages for other subscriptions do not disturb the rotation.
+    let turn: u64 = members().map(|member| member.delivered()).sum();
+    let position = turn % members().count().max(1) as u64;
+    members().zip(0..).any(|(member, place)| place == position && Arc::ptr_eq(member, sub))
 }
 
 /// Adds an entry for a frame in a session's chunk, or counts a message that could not be encoded. Returns the frame's

@@ -16,7 +16,7 @@
 
 use glocal_core::access::bundle::Region;
 use glocal_core::call::{AnswerName, is_answer};
-use glocal_core::delivery::replies::ReplyRoute;
+use glocal_core::delivery::replies::{IN_TRANSIT_MS, ReplyRoute};
 use glocal_core::deny::Deny;
 use glocal_core::guard::{Guard, off};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, is_for_home};
@@ -95,7 +95,8 @@ pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &M
     // A store answers one session, which needs no record.
     let is_for_clients = message.shown.is_none() && !is_for_home(message.destination.raw().as_str());
     if let Some(region) = confined.region_of(target).filter(|_| is_for_clients) {
-        message.tenant.remember_in_transit(&request_key(region, reply), ReplyRoute { origin: target, token: 0 }, now);
+        let route = ReplyRoute { origin: target, token: 0 };
+        message.tenant.remember_reply(&request_key(region, reply), route, IN_TRANSIT_MS, now);
     }
 }
 

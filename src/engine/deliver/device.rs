@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::hash::mix;
 use glocal_core::home::HomeGroup;
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::WORK_FOUND;
@@ -20,6 +21,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
+use crate::deliver::health;
 use crate::deliver::publish::{TargetBroker, publish_to_broker, queue_for_broker};
 use crate::limits::{WORK_DECISION, WORK_KEPT};
 use crate::message::record::Record;
@@ -113,7 +115,9 @@ impl<'d> Device<'d> {
         batch.work.add_many(found.weight(), WORK_FOUND);
 
         let is_other = |sub: &Subscription| !sub.is_over() && sub.session().id() != session.id();
-        let member = found.group(&group).and_then(|members| choose(members, turn, is_other));
+        let health = |broker| health::of_path(shared, tenant, class, broker, now);
+        let seed = mix(session.id()).wrapping_add(turn);
+        let member = found.group(&group).and_then(|members| choose(members, seed, is_other, health));
         let message = Message {
             reply: record.reply,
             reply_token: (!record.reply.is_empty()).then(|| session.id()),

@@ -269,9 +269,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
         return Err(Full);
     }
     count_answer(session, message, now);
-    let has_groups = subs.iter().any(|sub| sub.queue().is_some());
-    let turn = session.pulls().filter(|_| has_groups).map_or(0, |pulls| pulls.lock().next_turn());
-    Ok(batch.deliver_to_each(&subs, turn, message))
+    Ok(batch.deliver_to_each(&subs, message))
 }
 
 /// Returns the pulls of a session if the message says that the home has lost count of them.

@@ -9,6 +9,7 @@ use glocal_core::call::is_answer;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
+use glocal_core::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_SHORT_MS};
 use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
@@ -54,15 +55,16 @@ impl<'f> Piece<'f> {
 /// Queue group and its chosen member here, if it has one.
 pub(crate) type Served<'f> = (&'f QueueGroup, Option<&'f Arc<Subscription>>);
 
-/// Chooses a member here for each queue group that a message of another broker names. `turn` spreads the choice.
+/// Chooses a member here for each queue group that a message of another broker names.
 pub(crate) fn members<'f>(
     found: &'f Match,
     groups: &'f [QueueGroup],
-    turn: u64,
+    message: &Message<'_>,
     work: &mut Work,
 ) -> impl Iterator<Item = Served<'f>> + use<'f> {
     work.add_many(groups.len(), WORK_GROUP_NAMED);
-    let member = move |name| choose_local(found.group(name)?, turn, |sub| !sub.is_over());
+    let seed = if groups.is_empty() { 0 } else { message.seed() };
+    let member = move |name| choose_local(found.group(name)?, seed, |sub| !sub.is_over());
     groups.iter().map(move |name| (name, member(name)))
 }
 
@@ -166,7 +168,9 @@ impl LocalDelivery {
             && !is_answer(reply.as_str())
         {
             let route = ReplyRoute { origin: message.sender.origin(), token: message.reply_token.unwrap_or(0) };
-            message.tenant.remember_reply(reply.as_str(), route, now);
+            let is_permission = found.routes.confined().is_some_and(|confined| confined.is_across(route.origin));
+            let lifetime_ms = if is_permission { REPLY_ROUTE_SHORT_MS } else { REPLY_ROUTE_MS };
+            message.tenant.remember_reply(reply.as_str(), route, lifetime_ms, now);
         }
     }
 }

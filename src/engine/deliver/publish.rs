@@ -84,8 +84,6 @@ impl Publisher<'_> {
 pub(crate) struct Progress {
     /// Sequence number of the first part.
     pub(crate) seq: u64,
-    /// Counter that spreads the choice of group members.
-    turn: u64,
     /// True if the home was given its copy.
     is_at_home: bool,
     /// True if the home is out of reach, and its copy is not counted as lost yet.
@@ -115,10 +113,9 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(seq: u64, turn: u64) -> Self {
+    pub(crate) fn new(seq: u64) -> Self {
         Self {
             seq,
-            turn,
             is_at_home: false,
             has_missed_home: false,
             has_skipped_home: false,
@@ -260,7 +257,7 @@ fn publish_part(
 
     // 1. Choose the receivers. After a pause the members stay the same, because room was reserved for them.
     if !progress.has_room && !found.groups.is_empty() {
-        choose::members(publisher, found, progress, &mut batch.work);
+        choose::members(publisher, found, message, progress, now, &mut batch.work);
     }
     let mut reply_route = choose::reply_route(shared, found, message, now);
     if let Some(lost) = reply_route.take_if(|route| choose::is_lost(found, message, route.origin)) {

@@ -33,7 +33,7 @@ mod sending;
 pub(crate) mod windows;
 
 pub(crate) use arrival::{Arrived, arrive};
-pub(crate) use request::unserved;
+pub(crate) use request::{is_kept, unserved};
 pub(crate) use retransmit::{Retransmitter, begin_incarnation, incarnations, no_responders, on_routed};
 pub use retransmit::{poll_work, tick};
 

@@ -3,7 +3,7 @@
 //! It only frees memory, since an expired entry is never used.
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::REPLY_ROUTE_MS;
+use glocal_core::limits::REPLY_ROUTE_SHORT_MS;
 use glocal_core::time::Time;
 
 use super::Driver;
@@ -36,7 +36,7 @@ impl Driver {
         let tenants = self.tenants();
         if now >= self.sweeps_at && tenants.sweeps.replies.take() {
             // This visits every tenant.
-            self.sweeps_at = now.plus_millis(REPLY_ROUTE_MS / 2);
+            self.sweeps_at = now.plus_millis(REPLY_ROUTE_SHORT_MS / 2);
             for tenant in tenants.iter().filter(|tenant| !tenant.replies().is_empty()) {
                 tables.push(Unswept::Replies(tenant.key()));
                 tenants.sweeps.replies.request();

@@ -227,7 +227,7 @@ impl Client {
             owes_wait: false,
             begun: None,
             quota: PublishQuota::new(tenant, now),
-            publishes: Publishes::new(identity.id, accepted),
+            publishes: Publishes::new(accepted),
             puller: None,
             is_closed: false,
         }

@@ -377,6 +377,16 @@ impl EdgeLanes {
         self.saturation.since()
     }
 
+    /// Returns the time at which the first frame of a lane was queued.
+    pub(crate) fn lane_since(&self, tenant: TenantKey, class: Class) -> Option<Time> {
+        self.sched.lane_since(tenant, class)
+    }
+
+    /// Returns true if a frame that was queued until the time `until` still waits.
+    pub(crate) fn holds_back(&self, until: Time) -> bool {
+        self.sched.waiting_since().any(|(_, since)| since <= until)
+    }
+
     /// Returns the one of `tenants` with the most waiting bytes. If the queue is empty, returns the last one that has sent.
     pub fn busiest(&self, tenants: impl Iterator<Item = TenantKey>) -> Option<TenantKey> {
         if self.sched.backlog_bytes() == 0 {

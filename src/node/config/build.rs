@@ -435,6 +435,7 @@ fn assemble(
         log_format: if table.get::<&str>("log_format")? == "json" { LogFormat::Json } else { LogFormat::Text },
         log_level: table.get::<&str>("log_level")?.parse().ok()?,
         lame_duck_ms: table.get("lame_duck_ms")?,
+        drain_ms: table.get("drain_ms")?,
         rates: RateBounds {
             tenant_messages_per_s: table.get("tenant_messages_per_s"),
             tenant_bytes_per_s: table.get("tenant_bytes_per_s"),

@@ -13,8 +13,8 @@ use crate::limits::{BRIDGE_GRACE_MS_MAX, MEMORY_BYTES_MIN, MQTT_RECORD_BYTES_DEF
 
 /// Highest configurable limit for all lanes of an edge together, in bytes.
 const EDGE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Longest lame-duck time, in milliseconds: a shutdown ends within ten minutes.
-const LAME_DUCK_MS_MAX: u64 = 600_000;
+/// Longest time that each of the two waits of a shutdown may be given, in milliseconds.
+const STOP_WAIT_MS_MAX: u64 = 600_000;
 /// Maximum number of worker threads that a configuration may set.
 const RUNTIME_THREADS_MAX: u64 = 1_024;
 /// Longest configurable time of busy polling for a client's next message, in microseconds. For slower clients, sleep is better.
@@ -477,9 +477,16 @@ pub const KEYS: &[Key] = &[
     ),
     Key::new(
         "lame_duck_ms",
-        Kind::Duration { unit: MILLISECOND, max: LAME_DUCK_MS_MAX },
+        Kind::Duration { unit: MILLISECOND, max: STOP_WAIT_MS_MAX },
         Presence::Default("2000"),
         "Time in milliseconds that a stopping broker gives its clients and bridges to disconnect.",
+    ),
+    Key::new(
+        "drain_ms",
+        Kind::Duration { unit: MILLISECOND, max: STOP_WAIT_MS_MAX },
+        Presence::Default("20000"),
+        "Maximum time in milliseconds that a stopping broker waits, after its clients have left, until reachable brokers \
+         have the messages that it has accepted. An idle broker stops at once.",
     ),
     Key::new(
         "tenant_messages_per_s",

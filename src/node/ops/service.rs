@@ -15,7 +15,7 @@ use crate::context::Context;
 
 /// Number of notifications within the watchdog's time limit, so that a late one does not cause a restart.
 const PINGS: u32 = 4;
-/// Time that a stop may take after `lame_duck_ms`, for the end of all tasks and the last commit.
+/// Time that a stop may take after `lame_duck_ms` and `drain_ms`, for the end of all tasks and the last commit.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Time by which a start that waits extends its limit, again and again.
@@ -79,12 +79,11 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the node stops, and asks for enough time for a grace period of `lame_duck`. The manager keeps its own
+    /// Reports that the node stops, and asks for enough time for its `waits`. The manager keeps its own
     /// time-out if that is longer.
-    pub async fn stopping(&self, lame_duck: Duration) {
+    pub async fn stopping(&self, waits: Duration) {
         self.send_until_taken("STOPPING=1").await;
-        self.send_until_taken(&format!("EXTEND_TIMEOUT_USEC={}", lame_duck.saturating_add(STOP_MARGIN).as_micros()))
-            .await;
+        self.send_until_taken(&format!("EXTEND_TIMEOUT_USEC={}", waits.saturating_add(STOP_MARGIN).as_micros())).await;
     }
 
     /// Reports that the node is ready. Then serves a watchdog with this time limit, if any, until the node ends.

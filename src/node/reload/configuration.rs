@@ -233,6 +233,7 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["bundle"], |old, new| old.bundle != new.bundle),
     Compared(&["bundle_min_version"], |old, new| old.bundle_min_version != new.bundle_min_version),
     Compared(&["lame_duck_ms"], |old, new| old.lame_duck_ms != new.lame_duck_ms),
+    Compared(&["drain_ms"], |old, new| old.drain_ms != new.drain_ms),
     Compared(&["tenant_messages_per_s"], |old, new| old.rates.tenant_messages_per_s != new.rates.tenant_messages_per_s),
     Compared(&["tenant_bytes_per_s"], |old, new| old.rates.tenant_bytes_per_s != new.rates.tenant_bytes_per_s),
     Compared(&["session_messages_per_s"], |old, new| {

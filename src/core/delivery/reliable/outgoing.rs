@@ -338,6 +338,14 @@ impl<M: Clone, R> Outgoing<M, R> {
         reachable.filter_map(|target| target.copies.get(target.sent)).any(|copy| copy.since <= until)
     }
 
+    /// Returns each target with the number of its unacknowledged copies that were accepted until the time `until`. Copies for
+    /// observers and lossy subscribers do not count.
+    pub fn awaited(&self, until: Time) -> impl Iterator<Item = (BrokerIndex, usize)> + '_ {
+        self.targets.iter().map(move |(broker, target)| {
+            (*broker, target.copies.iter().filter(|copy| copy.counts && copy.since <= until).count())
+        })
+    }
+
     /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
     pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
         self.newest_receipt += 1;

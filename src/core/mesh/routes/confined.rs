@@ -43,6 +43,12 @@ impl Confined {
         self.regions.get(&self.own).is_some_and(|own| self.regions.get(&broker) != Some(own))
     }
 
+    /// Returns true if the border of a confined region lies between this broker and another one.
+    #[must_use]
+    pub fn is_across(&self, broker: BrokerIndex) -> bool {
+        self.regions.get(&broker) != self.regions.get(&self.own)
+    }
+
     /// Returns a confined region by its name.
     pub(crate) fn region(&self, name: &Label) -> Option<Region<'_>> {
         self.confinement.region(name)

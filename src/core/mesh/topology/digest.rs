@@ -4,7 +4,7 @@
 //! They find differences between honest brokers. A broker with a false digest harms only itself.
 
 use super::{FabricEdge, Item, LinkState, Topology};
-use crate::hash::fnv1a;
+use crate::hash::{fnv1a, mix};
 
 /// Number of buckets in a digest.
 pub const BUCKETS: usize = 64;
@@ -70,11 +70,4 @@ fn bucket(name: &str) -> usize {
 pub(crate) fn hash(name: &str, numbers: &[u64]) -> u64 {
     let bytes = name.bytes().chain([0]).chain(numbers.iter().flat_map(|number| number.to_le_bytes()));
     mix(fnv1a(bytes))
-}
-
-/// The finalizer of SplitMix64.
-const fn mix(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }

@@ -75,8 +75,7 @@ impl Topology {
         let reached = |takes_silent: bool| {
             let edges =
                 self.edges.iter().filter(|edge| edge.epoch_if_up().is_some() && (takes_silent || !edge.is_silent()));
-            let links: Vec<_> =
-                edges.map(|&FabricEdge { ends: [a, b], .. }| RouteEdge { a, b, cost: 1, own: None }).collect();
+            let links: Vec<_> = edges.map(|edge| RouteEdge::between(edge.ends)).collect();
             routes::reached(self.brokers.len(), self.own, &links)
         };
         Some(&reached(true) - &reached(false))

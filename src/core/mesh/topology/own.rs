@@ -36,7 +36,8 @@ impl Topology {
     /// Returns the brokers that this one reaches over edges that are up, whatever tenants these carry.
     #[must_use]
     pub fn reached(&self) -> BTreeSet<BrokerIndex> {
-        let links = self.edges().filter_map(|(_, [a, b], cost)| Some(RouteEdge { a, b, cost: cost?, own: None }));
+        let links =
+            self.edges().filter_map(|(_, [a, b], cost)| Some(RouteEdge { cost: cost?, ..RouteEdge::between([a, b]) }));
         routes::reached(self.brokers.len(), self.own, &links.collect::<Vec<_>>())
     }
 

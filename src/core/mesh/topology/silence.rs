@@ -66,8 +66,9 @@ impl Topology {
     fn has_detour(&self, place: usize) -> bool {
         let Some(ends) = self.edges.get(place).map(|edge| edge.ends) else { return false };
         let others = self.edges().enumerate().filter(|(other, _)| *other != place);
-        let links: Vec<RouteEdge> =
-            others.filter_map(|(_, (_, [a, b], cost))| Some(RouteEdge { a, b, cost: cost?, own: None })).collect();
+        let links: Vec<RouteEdge> = others
+            .filter_map(|(_, (_, [a, b], cost))| Some(RouteEdge { cost: cost?, ..RouteEdge::between([a, b]) }))
+            .collect();
         routes::joins(self.brokers.len(), ends, &links)
     }
 }

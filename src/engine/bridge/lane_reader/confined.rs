@@ -4,7 +4,7 @@
 //! its tenants.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::replies::ReplyRoute;
+use glocal_core::delivery::replies::{IN_TRANSIT_MS, ReplyRoute};
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::mesh::routes::{BrokerIndex, Confined, Routes};
 use glocal_core::time::Time;
@@ -47,7 +47,8 @@ pub(super) fn admit(
     // Only the answer to a request from the region may enter it, and this broker may be a mere relay of both.
     let is_relayed = targets.any(|target| target != shared.own);
     if let Some(reply) = str::from_utf8(message.reply).ok().filter(|reply| is_relayed && is_reply(reply)) {
-        message.tenant.remember_in_transit(reply, ReplyRoute { origin, token: message.reply_token.unwrap_or(0) }, now);
+        let route = ReplyRoute { origin, token: message.reply_token.unwrap_or(0) };
+        message.tenant.remember_reply(reply, route, IN_TRANSIT_MS, now);
     }
     true
 }

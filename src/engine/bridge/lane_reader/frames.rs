@@ -106,10 +106,7 @@ impl Lane {
                     None => Ok(()),
                 }
             }
-            Next::Data { frame: data, .. } => {
-                *turn.number = turn.number.wrapping_add(1);
-                self.on_relay(frame, &data, turn)
-            }
+            Next::Data { frame: data, .. } => self.on_relay(frame, &data, turn),
         }
     }
 

@@ -66,7 +66,6 @@ impl Lane {
         }
 
         known.last_seq = relay.seq;
-        *turn.number = turn.number.wrapping_add(1);
         let counters = tenant.counters().class(self.class);
         counters.relayed_in.add(1);
         if let Some((delivered, received)) = &route.here {

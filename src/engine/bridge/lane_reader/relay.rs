@@ -78,7 +78,6 @@ pub(super) struct Delivery {
     frame: Bytes,
     sender: Arc<Sender>,
     incarnation: u64,
-    turn: u64,
     local: LocalDelivery,
 }
 
@@ -115,7 +114,7 @@ impl Lane {
     /// Continues a delivery.
     pub(super) fn go_on(&mut self, delivery: Delivery, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
         let Turn { incoming, tenant, now, .. } = *turn;
-        let Delivery { frame: bytes, sender, incarnation, turn: number, local } = delivery;
+        let Delivery { frame: bytes, sender, incarnation, local } = delivery;
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
         // The frame was parsed successfully before.
         let Next::Data { frame, .. } = next_frame(&bytes, &limits)? else { return Ok(()) };
@@ -129,7 +128,7 @@ impl Lane {
         let message = Message { seal: None, ..message(tenant, self.class, raw, &frame, &sender, incarnation) };
 
         turn.arrivals.batch.begin();
-        self.deliver(&bytes, &groups, &message, number, local, turn);
+        self.deliver(&bytes, &groups, &message, local, turn);
         reliable::flush_if_large(&mut turn.arrivals.batch, &incoming.shared, now);
         Ok(())
     }
@@ -307,16 +306,16 @@ impl Lane {
         source: &FrameSender,
         turn: &mut Turn<'_>,
     ) -> Result<(), BridgeFault> {
-        let Turn { incoming, now, number: &mut number, deliverer, .. } = *turn;
+        let Turn { incoming, now, deliverer, .. } = *turn;
         let Addressed { groups, step, .. } = here;
         if self.class.is_reliable() {
-            let arrived = Arrived { shared: &incoming.shared, message, groups, step: *step, deliverer, turn: number };
+            let arrived = Arrived { shared: &incoming.shared, message, groups, step: *step, deliverer };
             let is_valid = reliable::arrive(&arrived, self.cache.entries.last(), now, &mut turn.arrivals.batch);
             return if is_valid { Ok(()) } else { incoming.refuse() };
         }
         if message.redelivered || source.delivered.note(self.class, message.seq) {
             loss_report::arrived(&source.received, self.class);
-            self.deliver(bytes, groups, message, number, LocalDelivery::default(), turn);
+            self.deliver(bytes, groups, message, LocalDelivery::default(), turn);
         } else {
             message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);
         }
@@ -380,7 +379,6 @@ impl Lane {
         frame: &Bytes,
         groups: &[QueueGroup],
         message: &Message<'_>,
-        number: u64,
         mut local: LocalDelivery,
         turn: &mut Turn<'_>,
     ) {
@@ -393,11 +391,11 @@ impl Lane {
         } else {
             self.find(message.tenant, message.destination.raw(), &mut batch.work)
         };
-        let Some(found) = found else { return self.owe(frame, message, number, local) };
+        let Some(found) = found else { return self.owe(frame, message, local) };
         let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
         let pieces = sessions.iter().flat_map(Piece::plain);
         if !local.deliver(pieces, message, batch, |batch| reliable::goes_on(batch, shared, now)) {
-            return self.owe(frame, message, number, local);
+            return self.owe(frame, message, local);
         }
 
         if answer::hand_over(shared, message, now, batch) {
@@ -406,22 +404,20 @@ impl Lane {
         // Read before the members of groups are added to the count.
         let plain = local.sessions > 0;
         let mut memberless = Vec::new();
-        let members = members(found, groups, number, &mut batch.work);
+        let members = members(found, groups, message, &mut batch.work);
         local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
-        // The origin of a granted request does not keep it, and would take the report for a wrong one.
-        let is_kept = !message.reply.is_empty() && !message.tenant.key().is_granted();
-        if is_kept && (!memberless.is_empty() || local.sessions == 0) {
+        let is_unanswered = !message.reply.is_empty() && local.sessions == 0;
+        if reliable::is_kept(message) && (is_unanswered || !memberless.is_empty()) {
             reliable::unserved(shared, message, memberless, plain, now);
         }
     }
 
     /// Stores a delivery that must continue in the next turn.
-    fn owe(&mut self, frame: &Bytes, message: &Message<'_>, number: u64, local: LocalDelivery) {
+    fn owe(&mut self, frame: &Bytes, message: &Message<'_>, local: LocalDelivery) {
         let delivery = Delivery {
             frame: frame.clone(),
             sender: Arc::clone(message.sender),
             incarnation: message.incarnation,
-            turn: number,
             local,
         };
         self.owed = Some(Owed::Delivery(Box::new(delivery)));

@@ -10,14 +10,14 @@ use glocal_core::mqtt::stored::Takers;
 use glocal_core::name::QueueGroup;
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
-use glocal_core::table::{self, Match, SessionTarget};
+use glocal_core::table::{self, GroupMatch, Match, SessionTarget};
 use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use super::{Progress, Publisher};
-use crate::deliver::answer;
 use crate::deliver::local::Piece;
 use crate::deliver::queued::takes_from_store;
+use crate::deliver::{answer, health};
 use crate::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
@@ -137,8 +137,16 @@ impl<'g> TargetBroker<'g> {
 }
 
 /// Chooses a member of each queue group of the current part, and stores them in `progress`.
-pub(super) fn members(publisher: &Publisher<'_>, found: &Match, progress: &mut Progress, work: &mut Work) {
-    let publisher = publisher.session;
+pub(super) fn members(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    message: &Message<'_>,
+    progress: &mut Progress,
+    now: Time,
+    work: &mut Work,
+) {
+    let Publisher { shared, session: publisher, .. } = *publisher;
+    let health = |broker| health::of_path(shared, message.tenant, message.destination.class(), broker, now);
     let takes = |sub: &Subscription| !sub.is_over() && may_receive(sub.session(), publisher);
     let groups = found.groups.iter().enumerate().skip(progress.part * TARGET_GROUPS_MAX).take(TARGET_GROUPS_MAX);
 
@@ -149,12 +157,20 @@ pub(super) fn members(publisher: &Publisher<'_>, found: &Match, progress: &mut P
             // The choice may have to skip every local member, if they all belong to the publisher.
             work.add_many(group.locals.len() / MEMBERS_PER_WORK, 1);
         }
-        match table::choose(group, progress.turn, takes) {
+        match table::choose(group, message.seed(), takes, health) {
             Some(table::Member::Local(sub)) => progress.members.push(Member::Local(Arc::clone(sub))),
             Some(table::Member::Remote(broker)) => progress.members.push(Member::Remote { broker, group: position }),
             None => {}
         }
     }
+}
+
+/// Returns true if a member at another broker was chosen, and a further broker could take its place.
+pub(super) fn has_substitutes(found: &Match, members: &[Member]) -> bool {
+    members.iter().any(|member| match member {
+        Member::Remote { group, .. } => found.groups.get(*group).is_some_and(GroupMatch::is_spread),
+        Member::Local(_) => false,
+    })
 }
 
 /// Returns the way to the requester, if the message answers a request from another broker.

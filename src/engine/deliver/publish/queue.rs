@@ -13,7 +13,7 @@ use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use super::awaited::Awaited;
-use super::choose::{Sessions, TargetBroker, TargetBrokers};
+use super::choose::{Sessions, TargetBroker, TargetBrokers, has_substitutes};
 use super::reserve::is_cut_off;
 use super::{Progress, Publisher};
 use crate::deliver::batch::Batch;
@@ -77,7 +77,11 @@ pub(super) fn for_brokers(
     }
 
     progress.reached.wanted |= counted > 0;
-    if let Some(requester) = progress.awaited.requester() {
+    let requester = progress.awaited.requester();
+    let is_job = requester.is_none() && !publisher.is_granted && has_substitutes(found, &progress.members);
+    let as_job = is_job.then(|| Message { reply_token: message.reply_token.or(Some(0)), ..*message });
+    let message = as_job.as_ref().unwrap_or(message);
+    if requester.is_some() || is_job {
         keep_request(publisher.shared, requester, message, brokers, now, batch);
     }
     let targets = brokers.drain(..).map(|broker| TargetGroups { counts: broker.counts(), ..broker.target }).collect();
@@ -179,10 +183,10 @@ fn wanted(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &Targ
     }
 }
 
-/// Stores a request in an unacknowledged class for a moment, in case a target has no subscriber left.
+/// Stores a request or a job in an unacknowledged class for a moment, in case a target has no subscriber left.
 fn keep_request(
     shared: &Shared,
-    requester: &Requester,
+    requester: Option<&Requester>,
     message: &Message<'_>,
     brokers: &[TargetBroker<'_>],
     now: Time,
@@ -195,7 +199,7 @@ fn keep_request(
     if targets.is_empty() {
         return;
     }
-    let requester = Some(requester.clone());
+    let requester = requester.cloned();
     let stored = Arc::new(StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) });
     let class = message.destination.class().code();
     let key = RequestKey { class, session: message.sender.info.session, seq: message.seq };

@@ -38,8 +38,6 @@ pub(crate) struct Arrived<'a, 'm> {
     pub(crate) groups: &'a [QueueGroup],
     pub(crate) step: Step,
     pub(crate) deliverer: Deliverer,
-    /// Number that selects the members of queue groups.
-    pub(crate) turn: u64,
 }
 
 /// Subscribers of a message on this broker.
@@ -48,13 +46,11 @@ struct Receivers<'r> {
     found: &'r Match,
     /// Queue groups for which the origin has chosen this broker.
     groups: &'r [QueueGroup],
-    /// Number that selects their members.
-    turn: u64,
 }
 
 /// Processes a message for this broker. `found` are its subscribers. Returns false if the message is malformed.
 pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time, batch: &mut Batch) -> bool {
-    let Arrived { shared, message, groups, step, deliverer, turn } = *arrived;
+    let Arrived { shared, message, groups, step, deliverer } = *arrived;
     let tenant = message.tenant;
     let class = message.destination.class();
     let origin = message.sender.origin();
@@ -84,7 +80,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     let is_delivered = match (verdict, found) {
         (Verdict::Deliver, None) => return true,
         (Verdict::Deliver, Some(found)) if found.weight() <= DELIVERED_AT_ONCE_MAX => {
-            let receivers = Receivers { found, groups, turn };
+            let receivers = Receivers { found, groups };
             deliver(shared, receivers, &mut LocalDelivery::default(), message, now, batch, |_| true).is_ok()
         }
         // The delivery of a stored message may take several turns.
@@ -169,7 +165,7 @@ pub(super) fn deliver_stored(
     };
     // A heavy batch cannot be flushed here: the caller holds the lock of `incoming`, which a flush takes.
     let goes_on = |batch: &mut Batch| !batch.is_heavy() && !batch.work.is_spent();
-    let receivers = Receivers { found, groups: &stored.groups, turn: seq };
+    let receivers = Receivers { found, groups: &stored.groups };
     let delivered = deliver(shared, receivers, local, &message, now, batch, goes_on);
     if delivered != Err(Uncollected::Paused) {
         // The next call or the next tick drops the rest.
@@ -192,7 +188,7 @@ fn deliver(
     batch: &mut Batch,
     goes_on: impl FnMut(&mut Batch) -> bool,
 ) -> Result<(), Uncollected> {
-    let Receivers { found, groups, turn } = receivers;
+    let Receivers { found, groups } = receivers;
     let is_answer_of_home = message.shown.is_some();
     if is_answer_of_home {
         if !home::deliver(shared, message, now, batch)? {
@@ -210,7 +206,7 @@ fn deliver(
     }
 
     batch.begin();
-    let members: SmallVec<[Served<'_>; 2]> = members(found, groups, turn, &mut batch.work).collect();
+    let members: SmallVec<[Served<'_>; 2]> = members(found, groups, message, &mut batch.work).collect();
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
     // Room is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {

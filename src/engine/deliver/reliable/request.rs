@@ -1,11 +1,10 @@
-//! Redirects a request of an unacknowledged class if its target broker has no subscriber left. The request is kept for a moment, so that
-//! another member of the queue group can get it.
-//!
-//! If there is no other member, the requester is informed.
+//! Redirects a request or a job of an unacknowledged class if its target broker has no subscriber left. A *job* is any other
+//! message for a queue group. Its origin keeps it for a moment, so that another member can get it.
 //!
 //! Interest takes time to cross the mesh, and a member may leave meanwhile. The target then answers with
-//! [`glocal_wire::control::Unserved`]. Other `live` and `tele` messages are not stored: without a subscriber, the
-//! target counts them as `no-member`.
+//! [`glocal_wire::control::Unserved`]. Each broker with members is tried at most once. If none is left, a requester is informed.
+//!
+//! A job is kept only if its group has members at a further broker. It then carries a reply token, as every request does.
 
 use std::sync::Arc;
 
@@ -22,6 +21,13 @@ use crate::deliver::routed;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 use crate::shared::flows::{RequestKey, RequestTarget};
+
+/// Returns true if the origin keeps a message of another broker, and so expects a report if it is not delivered here.
+pub(crate) fn is_kept(message: &Message<'_>) -> bool {
+    // The origin of a granted message does not keep it, and would take the report for a wrong one.
+    let is_marked = !message.reply.is_empty() || message.reply_token.is_some();
+    is_marked && !message.tenant.key().is_granted()
+}
 
 /// Reports to the origin of a request that it was not delivered here. `groups` have no member left. `plain` is true if
 /// the request reached plain subscribers.

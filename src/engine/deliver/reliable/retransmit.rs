@@ -301,7 +301,7 @@ impl Retransmitter<'_> {
         self.batch.work.add_many(found.weight(), WORK_FOUND);
         let members = found.group(group)?;
         self.batch.begin();
-        if let Some(sub) = choose_local(members, seq, |sub| !sub.is_over())
+        if let Some(sub) = choose_local(members, message.seed(), |sub| !sub.is_over())
             && self.batch.deliver_to(sub, &message)
         {
             return Some(Replacement::Here);
@@ -464,5 +464,5 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
     let destination = Destination::of(tenant.id(), Class::Live, raw);
     let status = Message { destination, reply: b"", headers: &headers, payload: b"", ..*message };
     batch.begin();
-    batch.deliver_to_each(&subs, 0, &status);
+    batch.deliver_to_each(&subs, &status);
 }

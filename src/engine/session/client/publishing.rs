@@ -40,7 +40,6 @@ const SITE_OPENING_RETRY_MS: u64 = 10;
 #[derive(Debug)]
 pub(super) struct Publishes {
     pub(super) seqs: [u64; 4],
-    turn: u64,
     /// Time since which a publish waits for room.
     pub(super) waiting: Option<Time>,
     pub(super) accepted: Accepted,
@@ -137,7 +136,16 @@ impl Client {
                 self.begun = Some(progress);
                 return Err(Unpublished::Wait(None));
             }
-            Err(Uncollected::Full) => return Err(self.publishes.withdraw(attempt)),
+            Err(Uncollected::Full) => {
+                let unpublished = full(&mut self.publishes.waiting, outgoing.name, now);
+                // A missed broker soon leaves the match. The next attempt would then succeed without a copy for it.
+                if matches!(unpublished, Unpublished::Wait(_)) && resolution.found.routes.has_missed() {
+                    self.begun = Some(progress);
+                } else {
+                    self.publishes.withdraw(attempt);
+                }
+                return Err(unpublished);
+            }
         };
 
         let is_counted = !outgoing.is_repeat() && principal.role() != Role::Internal && message.is_counted();
@@ -149,10 +157,9 @@ impl Client {
 }
 
 impl Publishes {
-    pub(super) fn new(turn: u64, accepted: Accepted) -> Self {
+    pub(super) fn new(accepted: Accepted) -> Self {
         Self {
             seqs: [0; 4],
-            turn,
             waiting: None,
             accepted,
             announced: HashSet::new(),
@@ -166,7 +173,6 @@ impl Publishes {
     /// Counts a new message, and returns its sequence number in its class.
     #[inline(always)]
     pub(super) fn number_next(&mut self, class: Class) -> u64 {
-        self.turn = self.turn.wrapping_add(1);
         self.seqs.get_mut(class.index()).map_or(0, |seq| {
             *seq += 1;
             *seq
@@ -206,17 +212,16 @@ impl Publishes {
             self.caller.get_or_insert_default().open(identity, own, resolution, outgoing, now)?;
         }
         let seq = self.number_next(resolution.class);
-        Ok(Progress::new(seq, self.turn).planning(plan.queued(), outgoing.done))
+        Ok(Progress::new(seq).planning(plan.queued(), outgoing.done))
     }
 
     /// Takes back a message that has found no room, and of which no receiver has a copy.
     #[inline(always)]
-    fn withdraw<'m>(&mut self, attempt: Attempt<'_, 'm>) -> Unpublished<'m> {
-        let Attempt { identity, outgoing, resolution, is_call, now, .. } = attempt;
+    fn withdraw(&mut self, attempt: Attempt<'_, '_>) {
+        let Attempt { identity, resolution, is_call, now, .. } = attempt;
         if let Some(caller) = self.caller.as_mut().filter(|_| is_call) {
             caller.withdraw(identity, resolution, now);
         }
-        full(&mut self.waiting, outgoing.name, now)
     }
 
     /// Counts a message whose copies are all collected, and tells the client of the brokers that it has missed.

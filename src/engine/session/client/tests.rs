@@ -2,6 +2,7 @@
 
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::delivery::replies::ReplyRoute;
+use glocal_core::limits::REPLY_ROUTE_MS;
 use glocal_core::mesh::routes::BrokerIndex;
 use proptest::prelude::*;
 
@@ -179,7 +180,7 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
             // A requester at another broker waits for a reply with this name.
             Step::Asked => {
                 let route = ReplyRoute { origin: BrokerIndex(0), token: 7 };
-                assert!(node.tenant("tenantA").replies().remember("a", route, NOW));
+                assert!(node.tenant("tenantA").replies().remember("a", route, REPLY_ROUTE_MS, NOW));
             }
             Step::Flush => effects.flush(&node.shared, NOW),
         }

@@ -3,6 +3,7 @@
 
 use glocal_core::access::bundle::{AgentRule, Fleet, Site, StreamTerms};
 use glocal_core::delivery::replies::ReplyRoute;
+use glocal_core::limits::REPLY_ROUTE_SHORT_MS;
 use glocal_core::name::SiteName;
 use glocal_wire::control::{Control, Delivered, Overflowed, Unsendable};
 use glocal_wire::data::{DataHead, DataKind};
@@ -203,7 +204,7 @@ fn a_client_of_a_site_answers_only_the_requests_that_went_there() {
     admin.say(&mut hub, subscribe(1, "_INBOX.>"));
     // This route leads the order to the site, as the subscription of a device would.
     let route = ReplyRoute { origin: BrokerIndex(REGION_B), token: 0 };
-    hub.tenant("tenantA").remember_reply("orders.region-b.press", route, NOW);
+    hub.tenant("tenantA").remember_reply("orders.region-b.press", route, REPLY_ROUTE_SHORT_MS, NOW);
     admin.send(&mut hub, &publish(None, None, "orders.region-b.press", "_INBOX.asked", b""));
     admin.send(&mut hub, &publish(None, None, "orders.region-a.press", "_INBOX.other", b""));
 

@@ -138,7 +138,7 @@ fn the_members_of_a_group_in_one_session_take_turns_and_leave_with_the_last() {
     }
     line.carry();
     let sids = alice.read().into_iter().flat_map(|got| if let Got::Message { sids, .. } = got { sids } else { vec![] });
-    assert_eq!(sids.collect::<Vec<_>>(), [2, 1, 2, 1]);
+    assert_eq!(sids.collect::<Vec<_>>(), [1, 2, 1, 2]);
 
     line.say(A, &mut alice, Unsubscribe { sid: 1, max: None }.into());
     assert_eq!(line.notices(A, &mut alice), [""; 0]);

@@ -1,7 +1,8 @@
 //! Requests in unacknowledged classes: another member is chosen, or the requester is informed.
 
 use glocal_core::delivery::loss_report::CLASSES;
-use glocal_wire::control::Unserved;
+use glocal_core::limits::REPLY_ROUTE_MS;
+use glocal_wire::control::{Subscribe, Unserved};
 
 use super::*;
 use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, REQUESTS_KEPT_MS};
@@ -54,11 +55,7 @@ fn a_request_to_a_lost_member_finds_another_one() {
         let asked = |got: &&Got| matches!(got, Got::Message { payload, redelivered: true, .. } if payload == b"ask");
         assert_eq!(got.iter().filter(asked).count(), 1, "{got:?}");
         assert!(unanswered(&alice.read()).is_empty());
-        assert_eq!(
-            line.drops(G, class, DropReason::NoMember),
-            2,
-            "the one that asks for no answer has no second choice"
-        );
+        assert_eq!(line.drops(G, class, DropReason::NoMember), 2);
     }
 }
 
@@ -140,4 +137,20 @@ fn a_request_whose_acknowledgement_is_lost_never_gets_no_responders() {
             assert_eq!((acks(&got), unanswered(&got)), (vec![(9, 0)], vec![]), "{class:?} {queue:?}");
         }
     }
+}
+
+#[test]
+fn a_reply_arrives_after_minutes() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let inbox = Subscribe { sid: 9, filter: "_INBOX.q.*".into(), queue: None, local_only: true };
+    line.say(A, &mut alice, inbox.into());
+    line.request(&mut alice, Class::Live, 1);
+    line.carry();
+    far.send(&mut line.nodes[B], &publish(Some(Class::Live), None, "before", "", b""));
+    line.carry();
+
+    line.now = line.now.plus_millis(REPLY_ROUTE_MS - 1);
+    far.feed_at(&mut line.nodes[B], &publish(Some(Class::Live), None, "_INBOX.q.1", "", b"late"), line.now).unwrap();
+    line.carry();
+    assert_eq!(messages(&alice.read()), ["_INBOX.q.1=late"]);
 }

@@ -1,6 +1,9 @@
 //! A slow edge behind the relay: late messages are not sent again, and other traffic passes them.
 
+use glocal_core::limits::MISSED_MS_MAX;
+
 use super::*;
+use crate::deliver::drain::{Drain, Unacknowledged};
 use crate::shared::flows::deferred::CLIENT_BYTES_MAX;
 
 const PAYLOAD_BYTES: usize = 16 * 1024;
@@ -151,4 +154,54 @@ fn deferred_messages_for_a_lost_broker_are_given_up_with_its_window() {
     assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 100);
     assert!(acks(&alice.read()).into_iter().eq((1..=100).map(|number| (number, 0))));
     assert!(line.is_idle());
+}
+
+#[test]
+fn a_publish_that_waits_while_its_target_is_cut_off_is_kept_for_it() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let mut late = line.publisher("late");
+    line.cut = true;
+    let mut count = 0;
+    while !alice.effects.waits {
+        count += 1;
+        line.publish_numbered(&mut alice, Class::Ctrl, count);
+    }
+    line.carry();
+    line.cut_region_a();
+    line.follow_for(2_000);
+    line.publish_numbered(&mut late, Class::Ctrl, 1_000);
+    assert!(late.effects.waits);
+
+    line.follow_for(MISSED_MS_MAX - 2_000);
+    late.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
+    assert!(late.read().is_empty(), "neither acknowledged nor refused");
+    line.cut = false;
+    line.reconnect(0, [line.nodes[G].shared.incarnation(), line.nodes[A].shared.incarnation()]);
+    assert_eq!(line.drain_numbers(&mut far).last(), Some(&1_000));
+    assert_eq!(acks(&late.read()), [(1_000, 1)]);
+}
+
+#[test]
+fn a_drain_waits_for_kept_and_deferred_messages_while_their_target_is_reachable() {
+    let (mut line, mut alice, mut far) = Line::subscribed();
+    let shared = Arc::clone(&line.nodes[A].shared);
+    assert!(Drain::begin(line.now).is_done(&shared, line.now), "idle");
+
+    assert_eq!(line.publish_stalled(&mut alice, 100), 100);
+    let mut drain = Drain::begin(line.now);
+    let left = drain.unacknowledged(&shared, line.now);
+    assert!(matches!(&left[..], [Unacknowledged { messages: 100, is_reachable: true, .. }]), "{left:?}");
+    let mut arrived = 0;
+    while !drain.is_done(&shared, line.now) {
+        line.pass(RELIABLE_TICK_MS);
+        arrived += messages(&far.read()).len();
+    }
+    assert_eq!(arrived, 100);
+
+    line.publish_numbered(&mut alice, Class::Ctrl, 101);
+    line.cut_region_a();
+    let mut drain = Drain::begin(line.now);
+    assert!(drain.is_done(&shared, line.now));
+    let left = drain.unacknowledged(&shared, line.now);
+    assert!(matches!(&left[..], [Unacknowledged { messages: 1, is_reachable: false, .. }]), "{left:?}");
 }

@@ -1,0 +1,89 @@
+//! Decides when a stopping broker has passed on the messages that it has accepted.
+//!
+//! Only the origin of a `ctrl` or `bulk` message can retransmit it. So the broker must stay until reachable targets have
+//! acknowledged its own messages. It also stays until its edges have sent the frames that were queued when the drain began.
+
+use std::collections::BTreeMap;
+
+use glocal_core::keys::TenantKey;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::time::Time;
+
+use crate::shared::Shared;
+
+/// State of the wait at a stop.
+#[derive(Clone, Copy, Debug)]
+pub struct Drain {
+    /// Time of the last message that counts. The broker goes on relaying and replicating, so later ones might never end.
+    until: Time,
+    /// True if messages were deferred at the last count, or there was none yet.
+    has_deferred: bool,
+}
+
+/// Messages of one tenant that a broker has not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unacknowledged {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The broker.
+    pub target: NodeId,
+    /// Number of the messages.
+    pub messages: usize,
+    /// True if a route leads to the broker.
+    pub is_reachable: bool,
+}
+
+impl Drain {
+    /// Begins to wait for the messages that were accepted until `now`.
+    #[must_use]
+    pub const fn begin(now: Time) -> Self {
+        Self { until: now, has_deferred: true }
+    }
+
+    /// Returns true if nothing is left that a longer wait could deliver.
+    pub fn is_done(&mut self, shared: &Shared, now: Time) -> bool {
+        let is_awaited = self.unacknowledged(shared, now).iter().any(|left| left.is_reachable);
+        let links = shared.links();
+        let mut working = links.iter().filter(|link| link.edge().is_up() && !link.is_silent());
+        !is_awaited && !working.any(|link| link.inbox().with(|lanes| lanes.holds_back(self.until)))
+    }
+
+    /// Returns the messages that would be lost if the broker stopped now, by tenant and target.
+    pub fn unacknowledged(&mut self, shared: &Shared, now: Time) -> Vec<Unacknowledged> {
+        let tenants = shared.tenants();
+        let brokers = shared.brokers();
+        let describe = |((key, target), messages): ((TenantKey, BrokerIndex), usize)| {
+            let tenant = tenants.by_key(key)?;
+            let is_reachable = tenant.table().routes().hop(target).is_some();
+            Some(Unacknowledged {
+                tenant: tenant.id().clone(),
+                target: brokers.name(target)?.clone(),
+                messages,
+                is_reachable,
+            })
+        };
+        self.count(shared, now).into_iter().filter(|(_, messages)| *messages > 0).filter_map(describe).collect()
+    }
+
+    fn count(&mut self, shared: &Shared, now: Time) -> BTreeMap<(TenantKey, BrokerIndex), usize> {
+        // A deferred message gets its time only when it enters the window, which may have been just now.
+        if std::mem::take(&mut self.has_deferred) {
+            self.until = now;
+        }
+        let tenants = shared.reliable.tenants.read().clone();
+        let mut counts = BTreeMap::new();
+        for (key, flows) in tenants {
+            for flow in flows.both() {
+                let deferred = flow.deferred.lock();
+                self.has_deferred |= !deferred.is_empty();
+                let outgoing = flow.outgoing.lock();
+                let copies = deferred.awaited().map(|target| (target, 1)).chain(outgoing.awaited(self.until));
+                for (target, messages) in copies {
+                    *counts.entry((key.own(), target)).or_default() += messages;
+                }
+            }
+        }
+        counts
+    }
+}

@@ -1,0 +1,40 @@
+//! Judges the path to another broker, so that queue groups can avoid an impaired one.
+
+use glocal_core::limits::GROUP_CONGESTED_MS;
+use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::Class;
+use glocal_core::table::Health;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
+
+use crate::deliver::reliable::windows::responds;
+use crate::shared::Shared;
+
+/// Time without an acknowledgement, beyond the round trip, after which a later hop counts as congested, in milliseconds.
+const OVERDUE_MS: u64 = 1_000;
+
+/// Returns the state of the path to `target`, for a tenant's messages in one class.
+pub(crate) fn of_path(shared: &Shared, tenant: &Tenant, class: Class, target: BrokerIndex, now: Time) -> Health {
+    let table = tenant.table();
+    let Some(hop) = table.routes().hop(target) else { return Health::Silent };
+    if !responds(shared, tenant, target) {
+        return Health::Silent;
+    }
+
+    let link = shared.link(hop.edge.key());
+    let queued_at = link.and_then(|link| link.inbox().with(|lanes| lanes.lane_since(tenant.key(), class)));
+    if queued_at.is_some_and(|since| now >= since.plus_millis(GROUP_CONGESTED_MS)) {
+        return Health::Congested;
+    }
+
+    // Only acknowledgements show a queue at a later hop.
+    if class.is_reliable()
+        && let Some(flows) = shared.reliable.known(tenant.key())
+    {
+        let (_, lag_ms) = flows.of(class).outgoing.lock().lag(target, now);
+        if lag_ms >= hop.round_trip_ms() + OVERDUE_MS {
+            return Health::Congested;
+        }
+    }
+    Health::Good
+}
