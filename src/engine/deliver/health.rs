@@ -1,4 +1,4 @@
-//! Judges the path to another broker, so that queue groups can avoid an impaired one.
+//! Judges the path to another broker, so that an impaired one delays no messages for others.
 
 use glocal_core::limits::GROUP_CONGESTED_MS;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -7,11 +7,17 @@ use glocal_core::table::Health;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
-use crate::deliver::reliable::windows::responds;
 use crate::shared::Shared;
 
 /// Time without an acknowledgement, beyond the round trip, after which a later hop counts as congested, in milliseconds.
 const OVERDUE_MS: u64 = 1_000;
+
+/// Returns true if a broker has a route on which no edge is silent.
+pub(crate) fn responds(shared: &Shared, tenant: &Tenant, target: BrokerIndex) -> bool {
+    let table = tenant.table();
+    let first_link = table.routes().hop(target).and_then(|hop| shared.link(hop.edge.key()));
+    first_link.is_some_and(|link| !link.is_silent()) && !shared.reliable.silenced.read().contains(&target)
+}
 
 /// Returns the state of the path to `target`, for a tenant's messages in one class.
 pub(crate) fn of_path(shared: &Shared, tenant: &Tenant, class: Class, target: BrokerIndex, now: Time) -> Health {

@@ -13,6 +13,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::{Control, LossReport};
 
+use crate::deliver::health::responds;
 use crate::deliver::routed;
 use crate::shared::Shared;
 use crate::shared::flows::Flow;
@@ -58,7 +59,7 @@ fn is_delayed(shared: &Shared, tenant: &Tenant, target: BrokerIndex, age_ms: u64
     if hop.edge.pace() == Pace::Metered && age_ms < METERED_DELAYED_MS {
         return false;
     }
-    super::reliable::windows::responds(shared, tenant, target)
+    responds(shared, tenant, target)
 }
 
 /// Returns true if messages to or from the tenant's home are delayed.

@@ -13,6 +13,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use smallvec::SmallVec;
 
+use crate::deliver::health::responds;
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, StoredMessage, Waiting};
 
@@ -53,13 +54,6 @@ impl WindowTurn<'_> {
         }
         true
     }
-}
-
-/// Returns true if a broker has a route on which no edge is silent.
-pub(crate) fn responds(shared: &Shared, tenant: &Tenant, target: BrokerIndex) -> bool {
-    let table = tenant.table();
-    let first_link = table.routes().hop(target).and_then(|hop| shared.link(hop.edge.key()));
-    first_link.is_some_and(|link| !link.is_silent()) && !shared.reliable.silenced.read().contains(&target)
 }
 
 /// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep up.
