@@ -13,6 +13,8 @@ MESH_BIN=${MESH_BIN:-$TARGET_DIR/release/glocal}
 MESH_DIR=${MESH_DIR:-}
 # How long a node may take to end before it is killed, in seconds.
 STOP_GRACE_S=30
+# How long the edges of a node may take to come up, in seconds.
+BRIDGES_WAIT_S=20
 # How long one command of a client may take, in seconds: a backstop, above every script's own deadlines.
 CLIENT_SECONDS_MAX=120
 [ "${CHECK_BOUNDS:-1}" != 0 ] || CLIENT_SECONDS_MAX=600
@@ -389,7 +391,7 @@ end_test() {
 await_bridges() {
     local node
     for node in "$@"; do
-        await_node "$node" && wait_for 20 bridged "$node" && continue
+        await_node "$node" && wait_for "$BRIDGES_WAIT_S" bridged "$node" && continue
         fail "$node starts with its bridges" "$(tail -n 5 "$(log_file "$node")")"
         summary || exit "$FAILED"
     done

@@ -60,3 +60,18 @@ pub(crate) fn draw_kbits(random: &mut Random, least: usize) -> usize {
     let low = least << random.between(0, doublings);
     random.between(low, 2 * low).min(KBITS_MAX)
 }
+
+/// State of the lines below the edges.
+#[derive(Debug)]
+pub(crate) struct Lines {
+    /// For each broker, its uplink and its downlink; `None` if that direction has no limit.
+    pub(crate) of_brokers: Vec<[Option<Bandwidth>; 2]>,
+    /// For each edge, the times at which the last writes of its ends have passed their lines.
+    pub(crate) passed_at: Vec<[Time; 2]>,
+}
+
+impl Lines {
+    pub(crate) fn unlimited(brokers: usize, edges: usize) -> Self {
+        Self { of_brokers: vec![[None; 2]; brokers], passed_at: vec![[Time(0); 2]; edges] }
+    }
+}

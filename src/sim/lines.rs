@@ -4,39 +4,25 @@
 //! without a stated rate, the edges get equal parts.
 
 use glocal_core::queue::sched::Direction;
-use glocal_core::time::Time;
 use glocal_engine::shared::lines::grant;
 
-use crate::bandwidth::Bandwidth;
 use crate::world::World;
 
 /// Time for which the last write of an edge may still wait in a line when the edge writes again, in microseconds.
 const QUEUED_MICROS_MAX: u64 = 50_000;
-
-/// State of the lines below the edges.
-#[derive(Debug)]
-pub(crate) struct Lines {
-    /// For each broker, its uplink and its downlink; `None` if that direction has no limit.
-    pub(crate) of_brokers: Vec<[Option<Bandwidth>; 2]>,
-    /// For each edge, the times at which the last writes of its ends have passed their lines.
-    passed_at: Vec<[Time; 2]>,
-}
-
-impl Lines {
-    pub(crate) fn unlimited(brokers: usize, edges: usize) -> Self {
-        Self { of_brokers: vec![[None; 2]; brokers], passed_at: vec![[Time(0); 2]; edges] }
-    }
-}
+/// Bytes that it may wait for on a thinner line: four packets. A real window is never smaller than the grant of another edge.
+const QUEUED_BYTES_MIN: u64 = 6_000;
 
 impl World {
     /// Returns the number of bytes that the lines let one end of an edge write now.
     pub(crate) fn room_on_lines(&self, edge: usize, side: usize) -> usize {
-        if self.lines.passed_at[edge][side] > self.now.plus_micros(QUEUED_MICROS_MAX) {
+        let lines = self.lines_of(edge, side).into_iter().filter_map(|(node, at)| self.lines.of_brokers[node][at]);
+        let Some(least_rate) = lines.map(|line| line.bytes_per_s).min() else { return usize::MAX };
+        let queued_micros_max = QUEUED_MICROS_MAX.max(QUEUED_BYTES_MIN * 1_000_000 / least_rate);
+        if self.lines.passed_at[edge][side] > self.now.plus_micros(queued_micros_max) {
             return 0;
         }
-        let lines = self.lines_of(edge, side).into_iter().filter_map(|(node, at)| self.lines.of_brokers[node][at]);
-        let least_rate = lines.map(|line| line.bytes_per_s).min();
-        least_rate.and_then(|rate| usize::try_from(rate * QUEUED_MICROS_MAX / 1_000_000).ok()).unwrap_or(usize::MAX)
+        usize::try_from(least_rate * QUEUED_MICROS_MAX / 1_000_000).unwrap_or(usize::MAX)
     }
 
     /// Occupies the lines with a write of one end. Returns the microseconds that it waits in them.

@@ -22,11 +22,10 @@ use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::native::take_replies;
 
-use crate::bandwidth::Bandwidth;
+use crate::bandwidth::{Bandwidth, Lines};
 use crate::bridge::{Bridge, Stage};
 use crate::broker::{Broker, Todo, incoming};
 use crate::client::{Client, Got, Publish};
-use crate::lines::Lines;
 use crate::oracle::{Delivered, Entered, Message, MessageId, Oracle, Violation, ensure};
 use crate::plan::Plan;
 use crate::random::{Random, Trace};

@@ -14,6 +14,8 @@ LONE_MESSAGE_BYTES=300 LONE_ACKNOWLEDGEMENT_BYTES=180
 SETTLE_SECONDS=4
 # Time in which new bridges exchange their keys and routes over a thin line.
 START_SECONDS=20
+# The same for a large star, until each calm edge has also announced its cost to all the others.
+LARGE_START_SECONDS=100
 # Time for which a late message still counts, after the flood has ended.
 LATE_SECONDS=60
 # Messages of the quiet tenant per second, on all edges together.
@@ -59,6 +61,7 @@ bridge_ends() {
 case_shares() {
     local tenant goodput of_share use seconds fair=$((USABLE * PAYLOAD_PER_MILLE / 1000)) figures=''
     local -A quarters=([heavy]=3 [light]=1)
+    [ "$REGIONS" -le 5 ] || sleep "$LARGE_START_SECONDS"
     start_printed flood < <(
         star_flows "$DIRECTION" light 1 "$((REGIONS - 1))" "$(flood_rate "$RATE")"
         star_flows "$DIRECTION" heavy "$REGIONS" "$REGIONS" "$(flood_rate "$RATE")"

@@ -53,6 +53,9 @@ declare -A DEFAULT_RATE=([shares]=1M [idle]=256k [frozen]=1M [quiet]=1M [collaps
 # Operators state this part of a line's capacity.
 STATED_PERCENT=95
 UPLOAD_RATE=64000
+# Many new bridges fill a thin line with their keys.
+# shellcheck disable=SC2034 # await_bridges reads it
+BRIDGES_WAIT_S=120
 
 CASES=() METHODS=() DIRECTIONS=() CHOSEN_REGIONS='' CHOSEN_RATE='' ROUND_TRIP_MS=40 DURATION=''
 

@@ -29,7 +29,7 @@ async fn issue_grants(context: &Context, direction: Direction) {
         let now = context.clock.now();
         match grant(&context.shared, direction, now) {
             Some(next) if next > now => {
-                timer.get_or_insert_with(|| FineTimer::new(context.clock)).sleep_until(next).await
+                timer.get_or_insert_with(|| FineTimer::new(context.clock)).sleep_until(next).await;
             }
             _ => tokio::task::yield_now().await,
         }

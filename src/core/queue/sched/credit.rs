@@ -19,6 +19,8 @@ use crate::name::Class;
 const DELAY_MICROS: u64 = 100_000;
 /// Longest round trip that counts, in microseconds. A longer one is a queue, which a larger window would only fill.
 const ROUND_TRIP_MICROS_MAX: u64 = 1_000_000;
+/// Least request of a backlogged lane for a downlink, in bytes. Each request takes a packet on that line.
+const DOWNLINK_STEP_BYTES_MIN: usize = 8 * PACKET_BYTES_DEFAULT;
 
 /// Rules by which the lanes of an edge request the credit of one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,10 +37,11 @@ impl CreditWindow {
     /// Returns the window for this broker's uplink of `bytes_per_s`.
     ///
     /// The line may grant a burst and a quantum before a lane can request more. With a smaller window, a heavy tenant on
-    /// one edge would run out of requests, and a light tenant on many edges would get the rest.
+    /// one edge would run out of requests, and a light tenant on many edges would get the rest. The third burst keeps a full
+    /// edge supplied while its request waits behind the grants of others.
     #[must_use]
     pub fn of_uplink(bytes_per_s: u64) -> Self {
-        Self { bytes: 2 * burst_bytes(bytes_per_s), step_bytes: quantum_bytes(bytes_per_s), advance_bytes: 0 }
+        Self { bytes: 3 * burst_bytes(bytes_per_s), step_bytes: quantum_bytes(bytes_per_s), advance_bytes: 0 }
     }
 
     /// Returns the window for the peer's downlink of `bytes_per_s`. It lets one lane fill the line.
@@ -48,9 +51,12 @@ impl CreditWindow {
     pub fn of_downlink(bytes_per_s: u64, rtt_micros: u64) -> Self {
         let in_transit = in_micros(bytes_per_s, 2 * rtt_micros.min(ROUND_TRIP_MICROS_MAX) + DELAY_MICROS);
         let bytes = usize::try_from(in_transit).unwrap_or(usize::MAX).saturating_add(2 * burst_bytes(bytes_per_s));
+        let quantum = quantum_bytes(bytes_per_s);
+        let step_bytes = quantum.max(DOWNLINK_STEP_BYTES_MIN);
         Self {
-            bytes: bytes.min(LINE_REQUEST_BYTES_MAX),
-            step_bytes: quantum_bytes(bytes_per_s),
+            // A lane that waits for a larger step must not run out of requests meanwhile.
+            bytes: bytes.saturating_add(step_bytes - quantum).min(LINE_REQUEST_BYTES_MAX),
+            step_bytes,
             advance_bytes: 2 * PACKET_BYTES_DEFAULT,
         }
     }

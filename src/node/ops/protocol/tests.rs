@@ -143,6 +143,7 @@ fn edges_and_routes_keep_their_fields() {
     let mut edges = json!({ "node": "a/a", "edges": [edge], "windows": [window] });
     let sent = sent_again::<Edges>(&edges);
     edges["disabled"] = json!([]);
+    edges["lines"] = json!([]);
     edges["unreachable"] = json!([]);
     edges["edges"][0]["shares"] = json!([]);
     assert_eq!(sent, edges.to_string());

@@ -12,6 +12,8 @@ use crate::world::World;
 
 /// Number of messages that a backlogged publisher writes ahead of its broker's reading.
 const UNREAD_MAX: usize = 8;
+/// The same in bytes, if that allows more. Small messages would otherwise not fill a fast edge in one round of the simulation.
+const UNREAD_BYTES: usize = 32 * 1024;
 /// Pause of a backlogged publisher after a refusal.
 const REFUSED_PAUSE_MS: u64 = 500;
 
@@ -125,8 +127,9 @@ impl Load {
                 }
             }
             Offer::Backlog { bytes } if world.now >= self.due => {
+                let unread_max = UNREAD_MAX.max(UNREAD_BYTES / self.traffic.payload_bytes);
                 while self.in_transit.len() * self.traffic.payload_bytes < bytes
-                    && world.clients[&self.publisher].unread.len() < UNREAD_MAX
+                    && world.clients[&self.publisher].unread.len() < unread_max
                 {
                     self.publish(world);
                 }

@@ -19,6 +19,9 @@ const TOLERANCE_PERCENT: u64 = 5;
 /// Bytes by which a tenant may be ahead, because it sends whole grants: two of them.
 const AHEAD_BYTES: u64 = 6_000;
 
+/// Number of measuring periods in which the windows of all lanes fill.
+const SETTLING_PERIODS: u64 = 8;
+
 /// Edge and the end that sends.
 pub(super) type Hop = (usize, usize);
 
@@ -71,12 +74,33 @@ impl Usage {
 }
 
 /// Measures for `micros`, and checks the loads that have a path in `paths`.
+///
+/// Shares hold in the steady state. Before that, a lane behind another bottleneck fills its window with credit that it cannot use,
+/// and the line stays partly idle. That takes long only in a few cases, so only a failed measurement is repeated after a pause.
 pub(super) fn check(
     scenario: &mut Scenario,
     resources: &[Resource],
     paths: &BTreeMap<usize, Vec<Hop>>,
     micros: u64,
 ) -> Result<(), Violation> {
+    let mut verdicts = measure(scenario, resources, paths, micros)?;
+    if verdicts.iter().any(|(holds, _)| !holds) {
+        scenario.run(SETTLING_PERIODS * micros)?;
+        verdicts = measure(scenario, resources, paths, micros)?;
+    }
+    for (holds, figures) in verdicts {
+        scenario.record(holds, &figures);
+    }
+    Ok(())
+}
+
+/// Returns for each load whether it has got its share, with the figures.
+fn measure(
+    scenario: &mut Scenario,
+    resources: &[Resource],
+    paths: &BTreeMap<usize, Vec<Hop>>,
+    micros: u64,
+) -> Result<Vec<(bool, String)>, Violation> {
     let sent_before: Vec<_> = resources.iter().map(|resource| resource.sent(&scenario.world)).collect();
     let overtaking_before: Vec<_> = scenario.loads.iter().map(|load| load.overtaking(&scenario.world)).collect();
     scenario.run(micros)?;
@@ -89,6 +113,7 @@ pub(super) fn check(
     };
     let usages: Vec<_> = resources.iter().zip(sent_before).map(usage).collect();
 
+    let mut verdicts = Vec::new();
     for (number, path) in paths {
         let load = &scenario.loads[*number];
         let arrived = load.delivered + load.overtaking(&scenario.world) - overtaking_before[*number];
@@ -97,9 +122,9 @@ pub(super) fn check(
         let has_bottleneck = passed.iter().any(|(_, usage)| usage.is_bottleneck_of(load.traffic.tenant, weights));
         let holds = has_bottleneck || is_satisfied(load, arrived, micros);
         let passed: Vec<_> = passed.iter().map(|(resource, usage)| format!("{}: {usage:?}", resource.name)).collect();
-        scenario.record(holds, &format!("share: load {number} delivered {arrived} messages; {}", passed.join("; ")));
+        verdicts.push((holds, format!("share: load {number} delivered {arrived} messages; {}", passed.join("; "))));
     }
-    Ok(())
+    Ok(verdicts)
 }
 
 /// Returns true if a load of a fixed rate has lost next to nothing. Two messages may be in transit.
