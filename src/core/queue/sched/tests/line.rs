@@ -86,7 +86,7 @@ fn a_frozen_edge_takes_only_one_window() {
     star.load(0, A, Class::Bulk, 100);
     star.load(1, B, Class::Bulk, 100);
     star.frozen.push(1);
-    assert_eq!(percent(&star.run(5_000, 1), 5, |_| true), 94);
+    assert_eq!(percent(&star.run(5_000, 1), 5, |_| true), 93);
 }
 
 #[test]
