@@ -66,12 +66,12 @@ pub fn choose<'m>(
         return member(first);
     }
 
-    // A queue that only delays a message is no reason to pay for its bytes.
+    // Congestion only delays a message, so it does not justify the cost of a metered path.
     let is_usable = |remote: &&RemoteMembers| {
         (impairment == Health::Silent || !remote.is_metered) && health(remote.broker) == Health::Good
     };
     let others: SmallVec<[_; 4]> = candidates.take(GROUP_PROBES_MAX).filter(is_usable).collect();
-    // The turns of one broker follow a pattern, which must not select the same substitute each time.
+    // A broker has its turns at regular intervals. Without the hash, they could all go to the same substitute.
     let substitute = place_at(mix(turn), locals, others.iter().copied());
     let farther = || {
         let mut farther = group.remotes.iter().filter(|remote| !is_candidate(remote)).take(GROUP_PROBES_MAX);

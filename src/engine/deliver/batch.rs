@@ -171,7 +171,7 @@ impl Batch {
     /// Collects the message for the subscriptions of one session, once for each queue group. Returns false if none takes it.
     pub(crate) fn deliver_to_each(&mut self, subs: &[&Arc<Subscription>], message: &Message<'_>) -> bool {
         let mut is_delivered = false;
-        // All are chosen first, because a delivery passes the turn on.
+        // All members are chosen before the first delivery, because a delivery changes whose turn it is.
         let chosen: SmallVec<[_; 2]> = subs.iter().filter(|sub| has_turn(sub, subs)).collect();
         for sub in chosen {
             is_delivered |= self.deliver_to(sub, message);

@@ -15,9 +15,10 @@ use crate::shared::Shared;
 /// State of the wait at a stop.
 #[derive(Clone, Copy, Debug)]
 pub struct Drain {
-    /// Time of the last message that counts. The broker goes on relaying and replicating, so later ones might never end.
+    /// The drain waits for messages that were accepted until this time. The broker still relays and replicates, so a wait for
+    /// later messages might never end.
     until: Time,
-    /// True if messages were deferred at the last count, or there was none yet.
+    /// True before the first count, and if the last count has found deferred messages.
     has_deferred: bool,
 }
 

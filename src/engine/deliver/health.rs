@@ -1,4 +1,4 @@
-//! Judges the path to another broker, so that an impaired one delays no messages for others.
+//! Judges the path to another broker, so that senders can avoid a silent or congested path.
 
 use glocal_core::limits::GROUP_CONGESTED_MS;
 use glocal_core::mesh::routes::BrokerIndex;

@@ -30,7 +30,7 @@ struct MeteredLine {
     line: Line,
     /// Granted bytes of each tenant.
     granted: Meter,
-    /// Bytes on the wire, as those of the one tenant [`ALL_TENANTS`].
+    /// Bytes on the wire. A meter counts by tenant, so all are counted under the key [`ALL_TENANTS`].
     wire: Meter,
 }
 
@@ -145,7 +145,7 @@ pub fn grant(shared: &Shared, direction: Direction, now: Time) -> Option<Time> {
     ready_at
 }
 
-/// Returns the weights of a tenant. One that was removed since its request has the least ones.
+/// Returns the weights of a tenant. A tenant that was removed since its request gets the lowest weights.
 fn weights_of(tenants: &Tenants, key: TenantKey) -> Weights {
     let Some(tenant) = tenants.by_key(key.own()) else { return Weights { tenant: 1, classes: [1; 4] } };
     let section = tenant.section();

@@ -193,9 +193,10 @@ impl<'b> Follower<'b> {
         }
     }
 
-    /// Ends the bridge in a pause of its traffic, if the stated rates have become very asymmetric since the dial. On a busy edge,
-    /// queued messages would be lost. Rare acknowledgements do no harm when the rates are even again, so that change waits for the
-    /// next dial.
+    /// Ends the bridge if the stated rates have become very asymmetric, because only a new connection can get rare acknowledgements.
+    /// It waits for a pause in the traffic, because the end of a bridge drops its queued messages.
+    ///
+    /// Rare acknowledgements do no harm on a symmetric link, so the opposite change ends no bridge.
     fn check_acks(&mut self, now: Time) -> Result<(), Ended> {
         let has_frequent_acks = self.asked.is_some_and(|timers| !timers.has_rare_acks);
         // The traffic of a dedicated edge is on other connections, each of which asks for itself at its next dial.
