@@ -92,6 +92,9 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   rates      over simulated links of 64 kbit/s to 1 Gbit/s, no message crosses an edge twice, each tenant gets its share, goodput
              recovers, and local traffic is not delayed; and in trees with shared lines, weights of any size and outages, each
              tenant gets its weighted max-min share; for 2,000 seeds each (50 min)
+  applications
+             applications observe the same on a random mesh as at one broker, for 2,000 seeds of the simulator and 20 with real
+             brokers (run/tests/one_broker_test.sh)
   http       schemathesis finds no answer outside the OpenAPI document with 300 examples for each route, an object of 1 GiB takes at most
              64 MiB of memory, and stalled clients lose their connections (run/tests/http_test.sh --long; needs 3 GiB in TMPDIR)
   soak       twelve tenants use streams of the same names for an hour: nothing is lost, limits hold, and usage is exact
@@ -123,7 +126,7 @@ END
 }
 
 PARTS=(release clients upgrade failover links tiers star cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
-    migrate timing modes tunnels matrix interference models rates http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
+    migrate timing modes tunnels matrix interference models rates applications http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -466,6 +469,12 @@ part_models() {
 
 # shellcheck disable=SC2329
 part_rates() { GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib slow_paths -- --nocapture; }
+
+# shellcheck disable=SC2329
+part_applications() {
+    GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib one_broker -- --nocapture &&
+        prepare one_broker_test.sh && run/tests/one_broker_test.sh --seeds 20
+}
 
 # shellcheck disable=SC2329
 part_hundred() { prepare jq ip namespaces mosquitto && MESH_BIN=$MESH_BIN run/bench/hundred.sh; }

@@ -28,6 +28,7 @@ use crate::time::Time;
 mod change;
 mod deliver_subjects;
 mod homes;
+mod inboxes;
 mod interest;
 mod mesh;
 mod presence;
@@ -38,10 +39,11 @@ mod tables;
 
 use deliver_subjects::Announcer;
 use homes::may_be_site;
+use inboxes::Unannounced;
 use mesh::{EdgeState, Mesh};
 use presence::{Moved, Presences};
 use routing::Routing;
-use subscriptions::{Reach, SubRecord, Subscriptions};
+use subscriptions::{Announcement, Reach, SubRecord, Subscriptions};
 
 pub use change::{Narrowed, Refused};
 pub use interest::{Interests, Message, RoutedControl};
@@ -84,6 +86,7 @@ pub enum RecordError {
 pub struct Control {
     mesh: Mesh,
     subscriptions: Subscriptions,
+    unannounced: Unannounced,
     presence: Presences,
     interest: Interests,
     routing: Routing,
@@ -116,6 +119,7 @@ impl Control {
         let mut control = Self {
             mesh: Mesh::new(topology, tenants, edges),
             subscriptions: Subscriptions::default(),
+            unannounced: Unannounced::new(),
             presence: Presences::default(),
             interest,
             routing: Routing::default(),
@@ -161,8 +165,8 @@ impl Control {
         self.mesh.topology.certify(certifier);
     }
 
-    /// Adds a subscription that policy has permitted. `tag` is the client's text for it, if there is one. `local_only`
-    /// subscriptions, such as reply inboxes, are not announced to other brokers.
+    /// Adds a subscription that policy has permitted. `tag` is the client's text for it, if there is one. Of the
+    /// `local_only` subscriptions, other brokers learn only of [reply inboxes](crate::mesh::inboxes).
     ///
     /// # Errors
     /// [`Deny::Limit`] if the session has too many subscriptions, or one with this number. [`Deny::Memory`] if its tenant has no
@@ -182,7 +186,12 @@ impl Control {
         // A site stores only the messages that enter there, so no other broker learns the subjects of its streams.
         let local_only = local_only || (queue.as_ref().and_then(HomeGroup::of).is_some() && is_at_site());
         let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
-        let reach = Reach::new(permit.scope(), tenants, !local_only);
+        let announcement = match local_only {
+            false => Announcement::Interest,
+            true if inboxes::is_announced(&permit) => Announcement::Inbox,
+            true => Announcement::None,
+        };
+        let reach = Reach::new(permit.scope(), tenants, announcement);
         let record = self.subscriptions.add(sub.tagged(tag), reach, tenants)?;
         if record.reach.is_everywhere() && self.interest.observe(&record.interest()) {
             self.mesh.topology.observe(true);
@@ -213,6 +222,8 @@ impl Control {
             record.entries().for_each(|entry| self.interest.add(tenant, entry));
             self.presence.hold(&self.mesh, tenant);
             self.announce_stream_subject(tenant, record);
+        } else if record.reach.announcement() == Announcement::Inbox {
+            self.add_inbox(tenant, record);
         }
     }
 
@@ -276,6 +287,8 @@ impl Control {
             record.entries().for_each(|entry| self.interest.remove(tenant, entry));
             self.announce_stream_subject(tenant, record);
             self.presence.release(&self.mesh, tenant);
+        } else if record.reach.announcement() == Announcement::Inbox {
+            self.remove_inbox(tenant, record);
         }
     }
 
@@ -516,6 +529,7 @@ impl Control {
         let rerouted = self.routing.stop_missing(&mut self.mesh);
         self.rerouted(rerouted);
         self.presence.compare(&mut self.mesh);
+        self.announce_due_inboxes();
         self.interest.tick(&mut self.mesh, &self.presence);
     }
 
@@ -583,7 +597,7 @@ impl Control {
 
     /// Returns true if no request, answer or acknowledgement is outstanding.
     pub fn is_quiet(&self) -> bool {
-        self.presence.is_quiet() && self.interest.is_quiet()
+        self.presence.is_quiet() && self.interest.is_quiet() && self.unannounced.is_empty()
     }
 }
 

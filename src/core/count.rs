@@ -99,6 +99,8 @@ drops! {
     Damaged = "damaged";
     /// It was to leave or enter a confined region, whose clients have no right for it.
     Confined = "confined";
+    /// It is a reply for an inbox that no known subscriber has, and to which no request has left a route.
+    NoInbox = "no-inbox";
 }
 
 /// Loss that a drop causes. [`crate::outcome`] decides if it is a problem.
@@ -125,7 +127,7 @@ impl Drop {
         let owed = if class.is_reliable() { Harm::Owed } else { Harm::Unpromised };
         match self {
             Self::Early | Self::Repeat | Self::Unsaid | Self::Late => Harm::Nothing,
-            Self::Gone | Self::Parked | Self::Revoked | Self::NoTopic => Harm::Nothing,
+            Self::Gone | Self::Parked | Self::Revoked | Self::NoTopic | Self::NoInbox => Harm::Nothing,
             // These classes wait without a limit, so only the publisher's own expiry ends a message.
             Self::Aged if class.is_reliable() => Harm::Nothing,
             Self::NotRetained | Self::Interest => Harm::Refusal,

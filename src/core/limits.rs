@@ -251,6 +251,14 @@ pub const REPLY_ROUTE_MS: u64 = 600_000;
 /// The same across the border of a confined region, where a route is also a permission. A full table evicts answered routes after
 /// this time, too.
 pub const REPLY_ROUTE_SHORT_MS: u64 = 30_000;
+/// Time after which a full broker announces a reply inbox without a wildcard, in milliseconds. Most of them serve one request.
+pub const INBOX_DELAY_MS: u64 = 250;
+/// Time after which a thin broker announces any reply inbox, in milliseconds. Short connections then cause no traffic.
+pub const INBOX_THIN_DELAY_MS: u64 = 1_000;
+/// Longest wait of a broker's first reply for the inboxes of other brokers, in milliseconds.
+pub const INBOX_WAIT_MS: u64 = 1_000;
+/// The same for a reply that has a route. It needs the inboxes only if its requester has moved.
+pub const INBOX_ROUTED_WAIT_MS: u64 = 200;
 
 /// Number of members or brokers of a queue group among which one message looks for a usable one. It bounds the work of a publish.
 pub const GROUP_PROBES_MAX: usize = 64;

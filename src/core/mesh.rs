@@ -3,6 +3,7 @@
 
 pub mod edge;
 pub mod exposure;
+pub mod inboxes;
 pub mod interest;
 pub(crate) mod metered;
 pub mod reachability;

@@ -58,7 +58,7 @@ pub enum Command {
         permit: Permit<Read>,
         /// Queue group.
         queue: Option<QueueGroup>,
-        /// True if other brokers do not learn of it.
+        /// True if other brokers learn of it only if it is a reply inbox.
         local_only: bool,
     },
     /// End a subscription, now or after some deliveries.
@@ -69,6 +69,11 @@ pub enum Command {
         sid: u32,
         /// Total number of deliveries after which it ends.
         max: Option<u64>,
+    },
+    /// The client of a session waits until its subscriptions are in force, so its reply inboxes are announced without delay.
+    AnnounceInboxes {
+        /// Session.
+        session: u64,
     },
     /// The session is gone.
     CloseSession {
@@ -144,6 +149,13 @@ pub enum Command {
         /// Tenant.
         tenant: TenantKey,
     },
+    /// A publisher is about to send its first reply to another broker. It must wait until [`Control::knows_inboxes`] returns true.
+    ReplyFrom {
+        /// Tenant.
+        tenant: TenantKey,
+        /// Longest wait in milliseconds.
+        wait_ms: u64,
+    },
     /// The home here waits until [`Control::is_home_known`] returns true.
     AwaitInterest {
         /// Tenant.
@@ -181,6 +193,17 @@ impl Command {
         batch.finished.drain(..).map(|(session, sid)| Self::Unsubscribe { session, sid, max: None })
     }
 
+    /// Returns true if another broker announces new subscribers with this command.
+    pub(crate) fn adds_interest(&self) -> bool {
+        match self {
+            Self::Record { record, .. } => matches!(record, Record::Presence { present: true, .. }),
+            Self::RoutedControl(RoutedControl { control: wire::Control::InterestUpdate(update), .. }) => {
+                update.changes.iter().any(|change| change.add)
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the tenant for which another broker has sent this command. Returns `None` for all other commands.
     pub fn cause(&self) -> Option<TenantKey> {
         match self {
@@ -202,6 +225,8 @@ pub enum Outcome {
     Lists(u32),
     /// After [`Command::PublishFrom`]: the session must wait until [`Control::is_ready`] returns true.
     Awaits(TenantKey),
+    /// After [`Command::ReplyFrom`]: the arguments for [`Control::knows_inboxes`].
+    AwaitsInboxes(TenantKey, u64),
     /// After [`Command::AwaitInterest`]: the arguments for [`Control::is_home_known`].
     AwaitsInterest(TenantKey, Time),
     /// A record was refused. The peer is out of date or faulty.
@@ -289,6 +314,7 @@ impl Driver {
                 }
             }
             Command::Unsubscribe { session, sid, max } => self.control.unsubscribe(session, sid, max),
+            Command::AnnounceInboxes { session } => self.control.announce_inboxes_of(session),
             Command::CloseSession { session } => {
                 if !self.control.close_session(session) {
                     return Outcome::Closing(session);
@@ -333,6 +359,10 @@ impl Driver {
                 self.control.publish_from(session, tenant);
                 return Outcome::Awaits(tenant);
             }
+            Command::ReplyFrom { tenant, wait_ms } => {
+                self.control.reply_from(tenant);
+                return Outcome::AwaitsInboxes(tenant, wait_ms);
+            }
             Command::AwaitInterest { tenant, until } => return Outcome::AwaitsInterest(tenant, until),
             Command::SetUnopened { tenant, is_unopened } => self.control.set_unopened(tenant, is_unopened),
             Command::SetLostStreams { tenant, are_lost } => self.control.set_lost_streams(tenant, are_lost),
@@ -341,6 +371,16 @@ impl Driver {
             Command::EndStartup => self.control.end_startup(),
         }
         Outcome::Done
+    }
+
+    /// Returns true if the sender of a command need not wait for other brokers any more.
+    pub fn is_ready(&self, outcome: Outcome) -> bool {
+        match outcome {
+            Outcome::Awaits(tenant) => self.control.is_ready(tenant),
+            Outcome::AwaitsInboxes(tenant, wait_ms) => self.control.knows_inboxes(tenant, wait_ms),
+            Outcome::AwaitsInterest(tenant, until) => self.control.is_home_known(tenant, until),
+            _ => true,
+        }
     }
 
     /// Handles a routed control message. An invalid one is the fault of its origin, not of the peer, so it is only counted.
@@ -406,7 +446,7 @@ impl Driver {
         }
     }
 
-    /// Publishes the changes, then sends the answers, then the records.
+    /// Publishes the changes, then sends the records, then the answers.
     pub fn commit(&mut self, now: Time) {
         self.control.at(now);
         self.control.follow_topology();
@@ -430,11 +470,6 @@ impl Driver {
             self.shared.reliable.home.note_rerouted();
         }
 
-        // Only now that the tables are published may a client read that it is subscribed.
-        for (session, answer) in self.answers.drain(..) {
-            encoder::answer(&session, &answer);
-        }
-
         self.queue_records(outgoing);
         for routed in self.control.routed() {
             let tenants = self.shared.tenants();
@@ -444,6 +479,11 @@ impl Driver {
         }
         self.pump(now);
         self.pump_link_state();
+
+        // Only now may a client read that it is subscribed. Its next message then follows its interest on every edge.
+        for (session, answer) in self.answers.drain(..) {
+            encoder::answer(&session, &answer);
+        }
     }
 
     /// Appends records to those that wait, which must not be overtaken.
@@ -477,7 +517,7 @@ impl Driver {
             let sent = link.inbox().push_batch(|lanes| {
                 while let Some(record) = queue.front() {
                     let (frame, handles) = interest::frame(record);
-                    let frame = QueuedFrame::new(frame.freeze()).pinned_as(Order::Urgent);
+                    let frame = QueuedFrame::new(frame.freeze()).pinned_as(Order::Leading);
                     let pushed = lanes.push(*tenant, Class::Ctrl, frame, &handles, &shared.brokers(), now);
                     if pushed == Pushed::DroppedNewest {
                         break;

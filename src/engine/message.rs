@@ -52,6 +52,8 @@ pub(crate) struct Message<'m> {
     pub(crate) seq: u64,
     /// Token of the requester at its broker, for requests and replies.
     pub(crate) reply_token: Option<u64>,
+    /// Broker of the first requester, if the message is a forwarded request.
+    pub(crate) inherited: Option<BrokerIndex>,
     /// Number of brokers passed before this one.
     pub(crate) hops: u8,
     /// True if the message was sent to another target before, which may have received it.
@@ -89,6 +91,7 @@ impl<'m> Message<'m> {
             incarnation,
             seq: 0,
             reply_token: None,
+            inherited: None,
             hops: 1,
             redelivered: false,
             groups_only: false,

@@ -282,6 +282,11 @@ pub(crate) fn subscribe(sid: u32, filter: &str) -> Control {
     Subscribe { sid, filter: filter.into(), queue: None, local_only: false }.into()
 }
 
+/// Returns the subscription with which a client library waits for replies.
+pub(crate) fn inbox(sid: u32, filter: &str) -> Control {
+    Subscribe { sid, filter: filter.into(), queue: None, local_only: true }.into()
+}
+
 pub(crate) fn in_group(sid: u32, filter: &str, queue: &str) -> Control {
     Subscribe { sid, filter: filter.into(), queue: Some(queue.into()), local_only: false }.into()
 }

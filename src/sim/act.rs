@@ -244,7 +244,7 @@ impl World {
         };
         let numbered = self.random.chance(50);
         let publish = Publish { name: &name, class, reply: &reply, payload_bytes, numbered };
-        self.publish(number, &publish, tenant, &raw, false, None);
+        self.publish(number, &publish, tenant, &raw, false);
     }
 
     /// Sends a publish or a subscription that policy must refuse.
@@ -264,7 +264,7 @@ impl World {
                 _ => format!("T.{own_id}.ctrl.advisory.x"),
             };
             let publish = Publish { name: &name, class: Class::Live, reply: "", payload_bytes: 30, numbered: true };
-            self.publish(number, &publish, other, raw, true, None);
+            self.publish(number, &publish, other, raw, true);
         } else {
             let text = match self.random.below(3) {
                 0 => format!("T.{id}.>"),

@@ -88,6 +88,8 @@ pub(crate) struct Bridge {
     pub(crate) number: u64,
     /// True if the bridge broke. Later writes are lost.
     pub(crate) broken: bool,
+    /// Bytes that both ends have written to their data streams.
+    pub(crate) carried_bytes: u64,
     /// Both ends, in the order of the plan.
     pub(crate) ends: [End; 2],
 }
@@ -111,7 +113,7 @@ impl Bridge {
             wrote: tap(),
             read: tap(),
         };
-        Self { number, broken: false, ends: up.map(end) }
+        Self { number, broken: false, carried_bytes: 0, ends: up.map(end) }
     }
 
     /// Returns the end `side` and the other end.
@@ -144,6 +146,7 @@ impl Bridge {
                 }
             }
         }
+        self.carried_bytes += bytes;
         Ok(bytes)
     }
 

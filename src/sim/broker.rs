@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use glocal_core::access::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
-use glocal_core::keys::TenantKey;
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::topology::LinkMessage;
@@ -13,7 +12,7 @@ use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::bridge::lane_reader::{Arrivals, Carries, Incoming};
 use glocal_engine::deliver::batch::Batch;
-use glocal_engine::driver::{Command, Driver};
+use glocal_engine::driver::{Command, Driver, Outcome};
 use glocal_engine::shared::link::Link;
 use glocal_engine::shared::{Shared, link_state};
 use glocal_wire::control::Control;
@@ -47,8 +46,8 @@ pub(crate) struct Broker {
     pub(crate) tenants: Arc<Tenants>,
     /// Commands that the control half has not processed.
     pub(crate) todo: VecDeque<Todo>,
-    /// Clients that wait until the interest of other brokers in a tenant is known.
-    pub(crate) held: Vec<(u32, TenantKey)>,
+    /// Clients that wait until the interest of other brokers is known.
+    pub(crate) held: Vec<(u32, Outcome)>,
     /// Time of the next check of requests to other brokers.
     pub(crate) follow: Time,
     /// Indexes of its edges in the plan, in the order of their keys.

@@ -215,12 +215,16 @@ impl World {
         let mut remote = 0;
         let mut present = Vec::new();
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
-            let announced: Vec<_> = self.subs(far, tenant).into_iter().filter(|(_, s)| !s.local_only).collect();
+            let (inboxes, mut announced): (Vec<_>, Vec<_>) =
+                self.subs(far, tenant).into_iter().partition(|(_, s)| s.local_only);
             // Observers of all tenants are announced once, not per tenant.
             let is_here = announced.iter().any(|(_, s)| s.tenant.is_some());
             present.extend(is_here.then(|| u32::try_from(far).map(BrokerIndex).ok()).flatten());
             if !follows {
                 continue;
+            }
+            if !announced.is_empty() || control.interest().is_following_inboxes(held.key()) {
+                announced.extend(inboxes);
             }
             filters.extend(announced.iter().map(|(_, s)| s.filter.as_str()));
             remote += announced.iter().filter_map(|(_, s)| interest_of(s)).collect::<BTreeSet<_>>().len();
@@ -251,7 +255,7 @@ impl World {
         let mut members = BTreeSet::new();
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
             for (_, sub) in self.subs(far, tenant) {
-                if !sub.local_only && sub.wants(tenant, class, name) {
+                if sub.wants(tenant, class, name) {
                     match sub.queue.clone().filter(|_| !sub.observer) {
                         Some(group) => members.insert((group, far)),
                         None => plain.insert(far),

@@ -136,7 +136,7 @@ impl World {
 
     fn talk(&mut self, publisher: u32, tenant: usize) -> Option<MessageId> {
         let publish = Publish { name: NAME, class: Class::Live, reply: "", payload_bytes: 30, numbered: false };
-        self.publish(publisher, &publish, tenant, NAME, false, None)
+        self.publish(publisher, &publish, tenant, NAME, false)
     }
 
     fn strike(&mut self, fault: Fault) {

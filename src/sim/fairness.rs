@@ -35,7 +35,7 @@ fn flood(seed: u64) -> [u64; 2] {
     for _ in 0..FLOOD_MESSAGES {
         let class = *world.random.pick(&Class::ALL).unwrap();
         let publish = Publish { name: "flood", class, reply: "", payload_bytes: FLOOD_BYTES, numbered: false };
-        world.publish(1, &publish, 0, "flood", false, None);
+        world.publish(1, &publish, 0, "flood", false);
     }
     let received = |world: &World| world.received.iter().filter(|((t, _), _)| *t == 1).map(|(_, n)| n).sum::<u64>();
     let mut worst = 0;
@@ -45,7 +45,7 @@ fn flood(seed: u64) -> [u64; 2] {
         }
         let sent = world.now;
         let publish = Publish { name: "short", class: Class::Live, reply: "", payload_bytes: 100, numbered: false };
-        world.publish(2, &publish, 1, "short", false, None);
+        world.publish(2, &publish, 1, "short", false);
         while received(&world) < number {
             world.pump(true).unwrap();
             assert!(world.now.micros_since(sent) < 10_000_000, "message {number} never came");

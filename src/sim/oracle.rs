@@ -49,7 +49,7 @@ pub(crate) struct Subscription {
     pub(crate) qualified: bool,
     /// Queue group.
     pub(crate) queue: Option<String>,
-    /// True if the subscription is not announced to other brokers.
+    /// True for a reply inbox, which causes no presence.
     pub(crate) local_only: bool,
     /// True if the client set a limit on the deliveries. The oracle does not track how many remain.
     pub(crate) max_asked: bool,
@@ -118,8 +118,6 @@ pub(crate) struct Message {
     pub(crate) node: usize,
     /// True if policy must refuse the message.
     pub(crate) foreign: bool,
-    /// Broker of the requester, if the message is a reply.
-    pub(crate) reply_to: Option<usize>,
     /// Reply subject, or empty.
     pub(crate) reply: String,
     /// Size of the payload in bytes.
@@ -248,9 +246,6 @@ impl Oracle {
                 if sub.ended || !sub.wants(message.tenant, message.class, &message.name) {
                     continue;
                 }
-                if sub.local_only && distance > 0 && message.reply_to != Some(view.node) {
-                    continue;
-                }
                 match sub.queue.as_ref().filter(|_| !sub.observer) {
                     Some(group) => groups.entry(group.clone()).or_default().push((distance, *client, *sid)),
                     None => {
@@ -335,7 +330,7 @@ impl Oracle {
                 }
                 let must = |sub: &Subscription| {
                     let always_there = sub.settled && !sub.ended && !sub.max_asked;
-                    let plain = sub.queue.is_none() && !sub.observer && !sub.local_only;
+                    let plain = sub.queue.is_none() && !sub.observer;
                     always_there && plain && sub.wants(message.tenant, message.class, &message.name)
                 };
                 for (sid, _) in view.subs.iter().filter(|(_, sub)| must(sub)) {

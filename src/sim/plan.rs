@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Grant, GrantAccess, Head, Section};
+use glocal_core::access::bundle::{Grant, GrantAccess, Head, Section, Site, StreamTerms};
 use glocal_core::limits::EDGE_LANE_BYTES_MAX;
-use glocal_core::name::{Label, NodeId, RawFilter, TenantId};
+use glocal_core::name::{Label, NodeId, RawFilter, SiteName, TenantId};
 use glocal_core::queue::sched::{ClassConfig, HdwrrConfig};
 
 use crate::fabric;
@@ -61,6 +61,10 @@ pub(crate) struct Plan {
     pub(crate) tenants: Vec<TenantId>,
     /// Weights of the first tenants. The others have the default weight.
     pub(crate) weights: Vec<u32>,
+    /// Brokers with a site of the first tenant, whose home is then the first broker. No store runs there.
+    pub(crate) sites: Vec<usize>,
+    /// True if these sites are confined.
+    pub(crate) confines_sites: bool,
     payload_bytes_max: u32,
     /// Maximum size of a lane of an edge in bytes. Small lanes overflow.
     pub(crate) lane_bytes_max: usize,
@@ -102,6 +106,8 @@ impl Plan {
             edges,
             tenants,
             weights: Vec::new(),
+            sites: Vec::new(),
+            confines_sites: false,
             payload_bytes_max: 256 * 1024,
             lane_bytes_max: if tight { random.between(2_000, 30_000) } else { EDGE_LANE_BYTES_MAX },
             superusers: random.chance(40),
@@ -131,6 +137,8 @@ impl Plan {
             edges: edges.iter().enumerate().map(edge).collect(),
             tenants: tenant_ids(weights.len()),
             weights: weights.to_vec(),
+            sites: Vec::new(),
+            confines_sites: false,
             payload_bytes_max: glocal_core::limits::MAX_PAYLOAD_BYTES_DEFAULT,
             lane_bytes_max: EDGE_LANE_BYTES_MAX,
             superusers: false,
@@ -185,9 +193,22 @@ impl Plan {
             let carrying = self.edges.iter().filter(|e| e.bundle.contains(&number));
             section.edges = carrying.filter_map(|e| Label::parse(&e.name).ok()).collect();
             section.grants.extend(self.grantee(number).and_then(grants).into_iter().flatten());
+            if number == 0 && !self.sites.is_empty() {
+                self.add_sites(&mut section);
+            }
             Arc::new(section)
         };
         self.tenants.iter().enumerate().map(section).collect()
+    }
+
+    fn add_sites(&self, section: &mut Section) {
+        let site =
+            |node: &usize| Some(Site::new(SiteName::parse(&format!("s{node}")).ok()?, self.nodes[*node].clone()));
+        section.set_streams(Some(StreamTerms::new(self.nodes[0].clone())));
+        section.set_sites(self.sites.iter().filter_map(site).collect());
+        if self.confines_sites {
+            section.confine_sites();
+        }
     }
 
     /// Returns the scheduler's configuration for every edge.

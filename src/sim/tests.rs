@@ -6,6 +6,7 @@ use crate::stats::Stats;
 
 mod cell;
 mod cuts;
+mod one_broker;
 mod sealed;
 mod slow_paths;
 mod streams;

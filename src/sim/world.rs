@@ -280,11 +280,10 @@ impl World {
         *self.received.entry((tenant, got.class.code())).or_default() += 1;
         let superuser = self.oracle.clients.get(&number).is_none_or(|v| v.superuser);
         if !got.reply.is_empty() && !superuser && !self.answer_call(number, id, got)? {
-            let requester = self.oracle.clients.get(&id.0).map(|v| v.node);
             let name = got.reply.as_str();
             let class = Class::Live;
             let reply = Publish { name, class, reply: "", payload_bytes: 20, numbered: false };
-            self.publish(number, &reply, tenant, name, false, requester);
+            self.publish(number, &reply, tenant, name, false);
         }
         Ok(())
     }
@@ -297,7 +296,6 @@ impl World {
         tenant: usize,
         raw: &str,
         foreign: bool,
-        reply_to: Option<usize>,
     ) -> Option<MessageId> {
         let client = self.clients.get_mut(&number)?;
         let (id, seq) = client.publish(publish, foreign);
@@ -310,7 +308,6 @@ impl World {
             name: raw.to_owned(),
             node: client.node,
             foreign,
-            reply_to,
             reply: publish.reply.to_owned(),
             payload_bytes: publish.payload_bytes.max(crate::client::PAYLOAD_BYTES_MIN),
             got: std::collections::BTreeSet::new(),
@@ -336,7 +333,7 @@ impl World {
             let Some(todo) = broker.todo.pop_front() else { break };
             match todo {
                 Todo::Client(number, command) => match broker.driver.apply(command) {
-                    Outcome::Awaits(tenant) => broker.held.push((number, tenant)),
+                    outcome @ (Outcome::Awaits(_) | Outcome::AwaitsInboxes(..)) => broker.held.push((number, outcome)),
                     Outcome::Closing(session) => {
                         broker.todo.push_front(Todo::Client(number, Command::CloseSession { session }));
                     }
@@ -358,6 +355,7 @@ impl World {
                         Outcome::Done
                         | Outcome::Lists(_)
                         | Outcome::Awaits(_)
+                        | Outcome::AwaitsInboxes(..)
                         | Outcome::AwaitsInterest(..)
                         | Outcome::Closing(_) => {}
                     }
@@ -376,8 +374,8 @@ impl World {
             }
         }
         broker.driver.commit(self.now);
-        let control = broker.driver.control();
-        done.extend(broker.held.extract_if(.., |(_, tenant)| control.is_ready(*tenant)).map(|(number, _)| number));
+        let driver = &broker.driver;
+        done.extend(broker.held.extract_if(.., |(_, outcome)| driver.is_ready(*outcome)).map(|(number, _)| number));
         commands.into_iter().for_each(|text| self.log_event(|| format!("node {node} is told {text}")));
         self.trace.number(done.len() as u64);
         for number in done {
@@ -529,12 +527,26 @@ impl World {
 
     fn read(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let node = self.plan.edges[edge].ends[side];
-        let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
-        let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
+        // As in a real broker, the reader waits for the control half before it delivers the messages that follow new interest.
+        while let Some(mut arrivals) = self.read_until_interest(edge, side, hurry)? {
+            let Some(broker) = self.brokers[node].as_mut() else { break };
+            broker.todo.extend(arrivals.commands.drain(..).map(Todo::Reader));
+            self.drive(node, usize::MAX)?;
+            let Some(broker) = self.brokers[node].as_mut() else { break };
+            broker.take(arrivals, self.now);
+        }
+        Ok(())
+    }
+
+    /// Reads the streams of one end. Stops at the first chunk that awaits a commit, and returns its results.
+    fn read_until_interest(&mut self, edge: usize, side: usize, hurry: bool) -> Result<Option<Arrivals>, Violation> {
+        let node = self.plan.edges[edge].ends[side];
+        let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(None) };
+        let Some(broker) = self.brokers[node].as_mut() else { return Ok(None) };
         let number = bridge.number;
         let end = bridge.pair(side).0;
         if end.stage != Stage::Up {
-            return Ok(());
+            return Ok(None);
         }
         let closed = |fault: BridgeFault| Violation(format!("node {node} closed an honest bridge: {fault}"));
         for (stream, reader) in end.readers.iter_mut().enumerate() {
@@ -558,13 +570,16 @@ impl World {
                 self.trace.chunk(&chunk);
                 // Copied, as reading from a socket does.
                 reader.on_chunk(Bytes::copy_from_slice(&chunk), self.now, &mut arrivals).map_err(closed)?;
+                if arrivals.awaits_commit() {
+                    return Ok(Some(arrivals));
+                }
                 broker.take(arrivals, self.now);
                 if !hurry && self.random.chance(30) {
                     break;
                 }
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 

@@ -51,6 +51,9 @@ pub const INCARNATIONS: u8 = 65;
 /// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In RELAY it
 /// marks every answer of a home, and is empty if the answer has no subject of its own.
 pub const SHOWN: u8 = 66;
+/// Name of the broker of the first requester, in a request that a client has forwarded. It is outside the seal, so that earlier
+/// releases can open the message. Read only in RELAY.
+pub const REQUESTER: u8 = 67;
 
 /// Length of the type and the length before each value.
 const ENTRY_BYTES: usize = 3;
@@ -128,6 +131,8 @@ impl<'a> ExtBlock<'a> {
             if ext >= SKIPPABLE_MIN {
                 if ext == SHOWN {
                     fields.shown = Some(shown(kind, value)?);
+                } else if ext == REQUESTER && kind == DataKind::Relay {
+                    fields.requester = Some(sender_text(value).ok_or(FrameError::BadExt(ext))?);
                 }
                 continue;
             }
@@ -198,6 +203,8 @@ pub struct ExtFields<'a> {
     pub groups_only: bool,
     /// See [`SHOWN`].
     pub shown: Option<&'a str>,
+    /// See [`REQUESTER`].
+    pub requester: Option<&'a str>,
 }
 
 impl<'a> ExtFields<'a> {

@@ -292,6 +292,9 @@ pub(crate) fn data_frames() -> Vec<(&'static str, Vec<u8>)> {
     let mut paired = ExtBuilder::new();
     paired.targets().target(1).target(2).group("workers");
     paired.origin(1).incarnation(8).steps([0, 1]).incarnations([9, 0]).sender(9);
+    let mut forwarded = ExtBuilder::new();
+    forwarded.targets().target(1);
+    forwarded.origin(1).incarnation(8).steps([0]).sender(9).reply_token(3).requester("eu/hub");
     vec![
         ("publish", data_bytes(&publish, &none, [b"a.b", b"", b"", b"hi"])),
         ("publish-empty", data_bytes(&publish, &none, [b"", b"", b"", b""])),
@@ -305,6 +308,7 @@ pub(crate) fn data_frames() -> Vec<(&'static str, Vec<u8>)> {
             data_bytes(&deliver, ExtBuilder::new().subs([1]).shown(Some("a.b")), [b"_INBOX.a", b"", b"", b"hi"]),
         ),
         ("relay-paired", data_bytes(&relay, &paired, [b"a.b", b"", b"", b"payload"])),
+        ("relay-forwarded", data_bytes(&relay, &forwarded, [b"a.b", b"_INBOX.a.1", b"", b"payload"])),
         ("relay", data_bytes(&relay, &routed, [b"a.b", b"r", b"NATS/1.0\r\n\r\n", b"payload"])),
     ]
 }

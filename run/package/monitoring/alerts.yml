@@ -150,9 +150,9 @@ groups:
       - alert: GlocalAcknowledgedMessagesDropped
         expr: >-
           sum by (instance, tenant, reason) (
-            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"aged|late|no-route|bad-target|gone|too-large|rate-limited|interest-full|malformed|early|repeat|unsaid|congested|replayed|no-topic|not-retained|unasked|parked|revoked|confined"}[15m]) > 0
+            increase(glocal_dropped_total{class=~"ctrl|bulk", reason!~"aged|late|no-route|bad-target|gone|too-large|rate-limited|interest-full|malformed|early|repeat|unsaid|congested|replayed|no-topic|not-retained|unasked|parked|revoked|confined|no-inbox"}[15m]) > 0
             or max_over_time(((
-              glocal_dropped_total{class=~"ctrl|bulk", reason!~"aged|late|no-route|bad-target|gone|too-large|rate-limited|interest-full|malformed|early|repeat|unsaid|congested|replayed|no-topic|not-retained|unasked|parked|revoked|confined"}
+              glocal_dropped_total{class=~"ctrl|bulk", reason!~"aged|late|no-route|bad-target|gone|too-large|rate-limited|interest-full|malformed|early|repeat|unsaid|congested|replayed|no-topic|not-retained|unasked|parked|revoked|confined|no-inbox"}
               unless glocal_dropped_total offset 2m) and on (instance) glocal_sessions offset 2m)[13m:30s])
           )
         labels: { severity: critical }
@@ -163,7 +163,7 @@ groups:
         # In ctrl and bulk, 'aged' is the expiry that the publisher has set.
         expr: >-
           sum by (instance, tenant, reason) (
-            rate(glocal_dropped_total{reason!~"late|gone|interest-full|early|repeat|unsaid|no-topic|not-retained|parked|revoked"}[5m])
+            rate(glocal_dropped_total{reason!~"late|gone|interest-full|early|repeat|unsaid|no-topic|not-retained|parked|revoked|no-inbox"}[5m])
             unless glocal_dropped_total{class=~"ctrl|bulk", reason="aged"}
           ) > 1
         for: 10m

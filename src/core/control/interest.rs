@@ -35,6 +35,7 @@ use crate::name::Class;
 use crate::table::Resync;
 use crate::time::{Time, Timers};
 
+mod inboxes;
 mod survey;
 
 /// A message to another broker of a tenant's mesh, at any distance.
@@ -95,6 +96,8 @@ struct Following {
     /// True if all present brokers are followed, and false if only the home is.
     is_whole: bool,
     since: Time,
+    /// Time of the first reply for another broker. From then on, brokers without presence are followed for their inboxes.
+    replies_since: Option<Time>,
     publishers: BTreeSet<u64>,
     /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an origin.
     idle: Time,
@@ -108,6 +111,7 @@ impl Following {
         Self {
             is_whole: false,
             since: now,
+            replies_since: None,
             publishers: BTreeSet::new(),
             idle: now,
             origins: BTreeMap::new(),
@@ -146,14 +150,24 @@ impl Following {
 struct Followed {
     pulled: Pulled,
     in_reach: bool,
-    /// True if it only observes. Publishers do not wait for observers.
-    observes: bool,
+    purpose: Purpose,
+}
+
+/// Reason for following an origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// It has subscribers or streams. It gets every message until its list is complete.
+    Subscribers,
+    /// It has only observers.
+    Observers,
+    /// It may have reply inboxes. Only a reply waits for its list.
+    Inboxes,
 }
 
 impl Followed {
     /// Returns true if the view is incomplete without it.
     const fn counts(&self) -> bool {
-        self.in_reach && !self.observes
+        self.in_reach && matches!(self.purpose, Purpose::Subscribers)
     }
 
     /// Returns true if its list decides which messages it wants. No better list can come from a broker that is out of reach.
@@ -356,8 +370,9 @@ impl Interests {
         if !mesh.is_started() && is_cut_from_home(mesh, tenant) {
             return false;
         }
-        let mut reachable = following.origins.values().filter(|followed| followed.in_reach);
-        self.is_view_complete(mesh, tenant) && reachable.all(|followed| followed.pulled.is_complete())
+        let reachable = following.origins.values().filter(|followed| followed.in_reach);
+        let mut awaited = reachable.filter(|followed| followed.purpose != Purpose::Inboxes);
+        self.is_view_complete(mesh, tenant) && awaited.all(|followed| followed.pulled.is_complete())
     }
 
     /// Returns true if all reachable brokers with publishers know the subjects of the streams that are stored here.
@@ -399,7 +414,7 @@ impl Interests {
                 let _change = state.local.add(interest.clone());
             }
         }
-        state.streams.confine(mesh.tables.routes(tenant).confined(), &state.local);
+        state.streams.set_visibility(mesh.visibility(tenant), &state.local);
         if !state.streams.pull(puller, pull, &state.local, mesh.now, INTEREST_PULLERS_MAX) {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
             return Err(RecordError::Full);
@@ -476,11 +491,12 @@ impl Interests {
             let absent_homes = homes.iter().copied().filter(|home| !present_stores.contains(home));
             let absent_homes: Vec<_> = absent_homes.filter(|home| routes.hop(*home).is_some()).collect();
             following.follow_home_broker(home_broker);
+            let observing: BTreeSet<BrokerIndex> = mesh.topology.observing().filter(is_related).collect();
             let present: BTreeSet<BrokerIndex> = if following.is_whole {
                 // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
                 unsynced.extend(absent_homes);
                 unsynced.sort_unstable();
-                unsynced.iter().copied().chain(mesh.topology.observing().filter(is_related)).collect()
+                unsynced.iter().chain(&observing).copied().chain(following.inbox_origins(mesh, tenant)).collect()
             } else {
                 let is_kept =
                     |origin: &BrokerIndex| routes.is_remembered(*origin) && unsynced.binary_search(origin).is_ok();
@@ -503,9 +519,15 @@ impl Interests {
                 let followed = following.origins.entry(origin).or_insert_with(|| {
                     let mut pulled = Pulled::new(mesh.tables.list_number(tenant, origin), account());
                     pulled.set_baseline(is_publishing && !homes.contains(&origin));
-                    Followed { pulled, in_reach: routes.hop(origin).is_some(), observes: false }
+                    Followed { pulled, in_reach: routes.hop(origin).is_some(), purpose: Purpose::Subscribers }
                 });
-                followed.observes = unsynced.binary_search(&origin).is_err();
+                followed.purpose = if unsynced.binary_search(&origin).is_ok() {
+                    Purpose::Subscribers
+                } else if following.is_whole && !observing.contains(&origin) {
+                    Purpose::Inboxes
+                } else {
+                    Purpose::Observers
+                };
             }
             self.curious.insert(tenant);
             self.visits.wake(tenant, Time::IMMEDIATELY);
@@ -532,7 +554,8 @@ impl Interests {
         self.survey_reached_home(mesh, tenant);
         let routes = mesh.tables.routes(tenant);
         if let Some(state) = self.tenants.get_mut(&tenant)
-            && state.streams.confine(routes.confined(), &state.local)
+            && !state.streams.is_empty()
+            && state.streams.set_visibility(mesh.visibility(tenant), &state.local)
         {
             self.visits.wake(tenant, Time::IMMEDIATELY);
             self.busy.insert(tenant);

@@ -2,11 +2,13 @@
 //! tables and the current time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::tables::Tables;
 use crate::keys::TenantKey;
 use crate::mesh::edge::{Edge, EdgeKey, Pace, TenantSet};
+use crate::mesh::inboxes::InboxScope;
+use crate::mesh::interest::Visibility;
 use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::BrokerIndex;
 use crate::mesh::topology::Topology;
@@ -76,6 +78,8 @@ pub(super) struct Carried {
     pub(super) edges: Arc<BTreeSet<Label>>,
     /// The same for tenants with the same edges.
     pub(super) number: usize,
+    /// Computed at its first use, because most tenants are idle.
+    inboxes: OnceLock<Arc<InboxScope>>,
 }
 
 /// Returns the edges of all tenants. Tenants with the same edges share them.
@@ -85,7 +89,7 @@ pub(super) fn carried(tenants: &Tenants) -> BTreeMap<TenantKey, Carried> {
         let edges: BTreeSet<Label> = tenant.section().edges.iter().cloned().collect();
         let number = sets.len();
         let (number, edges) = sets.entry(edges.clone()).or_insert_with(|| (number, Arc::new(edges))).clone();
-        (tenant.key(), Carried { edges, number })
+        (tenant.key(), Carried { edges, number, inboxes: OnceLock::new() })
     };
     tenants.iter().map(carried).collect()
 }
@@ -138,6 +142,23 @@ impl Mesh {
         let names = section.metered_edges().filter_map(|name| Label::parse(name).ok());
         let mut ends = names.filter_map(|name| self.topology.ends(&name)).flatten();
         ends.any(|end| end == other || end == self.topology.own())
+    }
+
+    /// Returns the brokers with which this one exchanges a tenant's reply inboxes.
+    pub(super) fn inbox_scope(&self, tenant: TenantKey) -> Arc<InboxScope> {
+        let (Some(carried), Some(tenant)) = (self.carried.get(&tenant), self.tables.tenants.by_key(tenant)) else {
+            return Arc::default();
+        };
+        Arc::clone(carried.inboxes.get_or_init(|| {
+            let topology = &self.topology;
+            let edges: Vec<_> = carried.edges.iter().filter_map(|name| Some((name, topology.ends(name)?))).collect();
+            Arc::new(InboxScope::new(&tenant.section(), topology.brokers(), topology.own(), &edges))
+        }))
+    }
+
+    /// Returns the rules that decide which of a tenant's filters other brokers get.
+    pub(super) fn visibility(&self, tenant: TenantKey) -> Visibility {
+        Visibility { confined: self.tables.routes(tenant).confined().cloned(), inboxes: self.inbox_scope(tenant) }
     }
 
     /// Returns true if this broker's only edge is calm.

@@ -150,7 +150,7 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
         let all = Arc::new(mesh.topology.edges().map(|(name, ..)| name.clone()).collect());
         return Some((Usable { allowed: usize::MAX, own, excluded: BTreeSet::new(), confining: None }, all));
     }
-    let Carried { edges, number } = mesh.carried.get(&tenant)?;
+    let Carried { edges, number, .. } = mesh.carried.get(&tenant)?;
     // Announced exclusions of this broker's own edges are ignored, because it knows their state directly.
     let is_own = |edge: &Label| mesh.topology.ends(edge).is_some_and(|ends| ends.contains(&mesh.topology.own()));
     let excluded = presences.excluded(tenant).filter(|edge| !is_own(edge)).collect();

@@ -9,7 +9,7 @@ use crate::deny::Deny;
 use crate::keys::TenantKey;
 use crate::limits::SESSION_SUBSCRIPTIONS_MAX;
 use crate::mesh::interest::Interest;
-use crate::name::ClassSet;
+use crate::name::{Class, ClassSet};
 use crate::policy::{Policy, Read, Scope};
 use crate::queue::session::{SessionHandle, Subscription};
 use crate::tenant::Tenants;
@@ -32,24 +32,42 @@ impl SubRecord {
         }
     }
 
-    /// Returns the entries for the list of a tenant. A lossy subscription has one for [`ClassSet::RELIABLE`] and one for the other
-    /// classes. Brokers of earlier releases take the two for an ordinary subscription.
+    /// Returns the entries for the list of a tenant. Two kinds of subscription are marked by two entries that divide the classes
+    /// between them. Brokers of earlier releases take the two for an ordinary subscription.
+    ///
+    /// - A lossy subscription has one entry for [`ClassSet::RELIABLE`].
+    /// - A subscription that only looks like a reply inbox must reach all brokers. Only an entry for all classes is an inbox.
     pub(super) fn entries(&self) -> impl Iterator<Item = Interest> + use<> {
         let mut interest = self.interest();
-        let is_split = self.sub.is_lossy() && interest.queue.is_none() && interest.classes == ClassSet::ALL;
-        let second = is_split.then(|| {
-            interest.classes = ClassSet::UNRELIABLE;
-            Interest { classes: ClassSet::RELIABLE, ..interest.clone() }
+        let split_off = if interest.is_inbox() {
+            Some(ClassSet::one(Class::Live))
+        } else if self.sub.is_lossy() && interest.queue.is_none() && interest.classes == ClassSet::ALL {
+            Some(ClassSet::RELIABLE)
+        } else {
+            None
+        };
+        let second = split_off.map(|classes| {
+            interest.classes = classes.complement();
+            Interest { classes, ..interest.clone() }
         });
         std::iter::once(interest).chain(second)
     }
 }
 
+/// Form in which other brokers learn of a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Announcement {
+    None,
+    /// As a [reply inbox](crate::mesh::inboxes), without presence.
+    Inbox,
+    Interest,
+}
+
 /// The tenants that a subscription reaches. Nearly always it is one tenant; a list of more is allocated separately.
 #[derive(Clone, Debug)]
 pub(super) enum Reach {
-    /// One tenant, and true if the subscription is announced to other brokers.
-    One(TenantKey, bool),
+    /// One tenant.
+    One(TenantKey, Announcement),
     /// All tenants of the bundle, except sealed ones that this broker only relays.
     All(Box<Everywhere>),
 }
@@ -57,17 +75,16 @@ pub(super) enum Reach {
 #[derive(Clone, Debug)]
 pub(super) struct Everywhere {
     tenants: Vec<TenantKey>,
-    /// True if other brokers know that there is an observer here.
-    is_announced: bool,
+    announcement: Announcement,
 }
 
 impl Reach {
-    pub(super) fn new(scope: &Scope, tenants: &Tenants, is_announced: bool) -> Self {
+    pub(super) fn new(scope: &Scope, tenants: &Tenants, announcement: Announcement) -> Self {
         match scope {
-            Scope::One(tenant) => Self::One(tenant.key(), is_announced),
+            Scope::One(tenant) => Self::One(tenant.key(), announcement),
             Scope::All => {
                 let readable = tenants.iter().filter(|tenant| tenant.seal().check_read().is_ok());
-                Self::All(Box::new(Everywhere { tenants: readable.map(|tenant| tenant.key()).collect(), is_announced }))
+                Self::All(Box::new(Everywhere { tenants: readable.map(|tenant| tenant.key()).collect(), announcement }))
             }
         }
     }
@@ -79,14 +96,21 @@ impl Reach {
         }
     }
 
+    pub(super) fn announcement(&self) -> Announcement {
+        match self {
+            Self::One(_, announcement) => *announcement,
+            Self::All(all) => all.announcement,
+        }
+    }
+
     /// Returns true if the subscription is announced to other brokers, tenant by tenant.
     pub(super) const fn is_announced(&self) -> bool {
-        matches!(self, Self::One(_, true))
+        matches!(self, Self::One(_, Announcement::Interest))
     }
 
     /// Returns true if the subscription observes all tenants and is announced to other brokers.
     pub(super) fn is_everywhere(&self) -> bool {
-        matches!(self, Self::All(all) if all.is_announced)
+        matches!(self, Self::All(all) if all.announcement == Announcement::Interest)
     }
 }
 
@@ -175,8 +199,7 @@ impl Subscriptions {
             subs.retain(|_, record| {
                 match policy.authorize(record.sub.session().principal(), Read(record.sub.filter())) {
                     Ok(permit) => {
-                        let is_announced = record.reach.is_announced() || record.reach.is_everywhere();
-                        let reach = Reach::new(permit.scope(), policy.tenants(), is_announced);
+                        let reach = Reach::new(permit.scope(), policy.tenants(), record.reach.announcement());
                         if reach.tenants() != record.reach.tenants() {
                             changed.push((record.clone(), Ok(reach.clone())));
                         }

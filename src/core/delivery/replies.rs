@@ -1,5 +1,8 @@
 //! Remembers, by reply subject, the route back to requesters at other brokers. The number of these routes is limited, and unused
 //! ones expire.
+//!
+//! A client may forward a request, by publishing another one with the same reply subject. That request *inherits* the route: it
+//! names the broker of the first requester, and the reply goes to both brokers.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -37,6 +40,16 @@ pub struct ReplyRoute {
     pub origin: BrokerIndex,
     /// Token of the requester at that broker.
     pub token: u64,
+    /// Broker of the first requester, if the request was forwarded.
+    pub inherited: Option<BrokerIndex>,
+}
+
+impl ReplyRoute {
+    /// Returns the route of a request that was not forwarded.
+    #[must_use]
+    pub const fn direct(origin: BrokerIndex, token: u64) -> Self {
+        Self { origin, token, inherited: None }
+    }
 }
 
 /// Reply routes of one tenant, by reply subject. Their number is limited, and each expires some time after its last use.
@@ -166,6 +179,13 @@ impl ReplyRoutes {
         self.held.lock().routes.get(subject).map(|entry| entry.route.origin)
     }
 
+    /// Returns the broker of the first requester that has asked with a reply subject. The route may have expired, too.
+    #[must_use]
+    pub fn requester_of(&self, subject: &str) -> Option<BrokerIndex> {
+        let route = self.held.lock().routes.get(subject)?.route;
+        Some(route.inherited.unwrap_or(route.origin))
+    }
+
     /// Returns true if there are no routes.
     pub fn is_empty(&self) -> bool {
         self.len.load(Ordering::Acquire) == 0
@@ -226,7 +246,7 @@ mod tests {
     use crate::quota::memory::{MemoryBounds, Pool};
 
     const LIFETIME_MS: u64 = REPLY_ROUTE_SHORT_MS;
-    const ROUTE: ReplyRoute = ReplyRoute { origin: BrokerIndex(3), token: 9 };
+    const ROUTE: ReplyRoute = ReplyRoute::direct(BrokerIndex(3), 9);
 
     #[test]
     fn reply_routes_last_for_their_lifetime_after_their_last_use() {
@@ -264,7 +284,7 @@ mod tests {
     #[test]
     fn a_full_table_evicts_answered_routes_first_and_then_those_of_the_largest_broker() {
         let routes = ReplyRoutes::default();
-        let of_quiet_broker = ReplyRoute { origin: BrokerIndex(4), token: 1 };
+        let of_quiet_broker = ReplyRoute::direct(BrokerIndex(4), 1);
         assert!(routes.remember("slow", of_quiet_broker, IN_TRANSIT_MS, Time(0)));
         assert!(routes.remember("done", of_quiet_broker, IN_TRANSIT_MS, Time(1)));
         assert!(routes.find("done", Time(2)).is_some());

@@ -23,3 +23,6 @@ pub const SESSION_NOTES_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Time that a device has for TLS, and then again for its `CONNECT`, in milliseconds. A small processor needs many seconds for each
 /// signature. A waiting handshake still gives way to a new one when all places are taken.
 pub const MQTT_HANDSHAKE_MS_MAX: u64 = 60_000;
+/// Time after a subscription in which a store gives it the retained values that brokers without a store send, in milliseconds.
+/// Such a broker may not know the subscription yet, and then sends it no live copy.
+pub const MQTT_NEW_SUBSCRIPTION_MS: u64 = 10_000;

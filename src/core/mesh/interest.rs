@@ -12,6 +12,8 @@
 //!   entry has the number of its list, and searches ignore all lists but the current one. So one list replaces the
 //!   other at once, however long they are. The old entries are removed later, a few in each turn.
 //! - A broker without a publisher pulls the list of the tenant's home alone, if a subscriber may listen to a push consumer.
+//! - A reply inbox is an entry of the list, but causes no presence. A broker whose clients reply to other brokers also pulls
+//!   the lists of the brokers without presence whose [inboxes](super::inboxes) it may get.
 //! - Each new presence record of a home makes all brokers of the tenant pull its list for a minute. They remember the subjects of
 //!   its streams, so that they can tell publishers in a cut.
 //! - The list of an origin that is cut off stays for a day, also without a publisher.
@@ -26,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::inboxes::is_inbox;
 use crate::hash::fnv1a;
 use crate::home::{HomeGroup, push_group};
 use crate::limits::INTEREST_RESERVED_BYTES;
@@ -39,6 +42,7 @@ pub mod stream;
 mod views;
 
 pub use members::Members;
+pub(crate) use views::Visibility;
 
 /// Entry of an interest list: all subscriptions with the same filter, classes and queue group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,6 +69,11 @@ impl Interest {
     /// Returns true if the entry announces the deliver subject of a push consumer.
     pub(crate) fn is_deliver_subject(&self) -> bool {
         self.queue.as_ref() == Some(push_group())
+    }
+
+    /// Returns true if the entry announces a [reply inbox](super::inboxes), which not every broker gets.
+    pub(crate) fn is_inbox(&self) -> bool {
+        is_inbox(self.filter.as_str()) && self.classes == ClassSet::ALL && !self.observer && !self.is_deliver_subject()
     }
 
     /// Returns the group and the filter if the entry is for a home.
@@ -138,6 +147,8 @@ impl Change {
 #[derive(Debug, Default)]
 pub(crate) struct Local {
     sum: Sum,
+    /// Checksum of the entries that are no reply inboxes.
+    sum_without_inboxes: Sum,
     counts: BTreeMap<Interest, u32>,
     /// Number of entries with several members of a queue group.
     large_groups: usize,
@@ -152,7 +163,11 @@ impl Local {
         let before = members(&interest, *count - 1);
         let members = members(&interest, *count);
         if *count == 1 {
-            self.sum.add(interest.digest());
+            let digest = interest.digest();
+            self.sum.add(digest);
+            if !interest.is_inbox() {
+                self.sum_without_inboxes.add(digest);
+            }
         } else if before == members {
             return None;
         } else if before == Members::ONE {
@@ -170,7 +185,11 @@ impl Local {
         let members = members(&interest, *count);
         if *count == 0 {
             self.counts.remove(&interest);
-            self.sum.remove(interest.digest());
+            let digest = interest.digest();
+            self.sum.remove(digest);
+            if !interest.is_inbox() {
+                self.sum_without_inboxes.remove(digest);
+            }
             return Some(Change { add: false, interest, members });
         }
         if before == members {

@@ -200,9 +200,21 @@ impl Routes {
         Self { brokers: Some(brokers), ..self }
     }
 
+    /// Returns the names of the brokers.
+    #[must_use]
+    pub fn brokers(&self) -> Option<&Brokers> {
+        self.brokers.as_deref()
+    }
+
+    /// Returns true if the border of a confined region lies between this broker and another one.
+    #[must_use]
+    pub fn is_across_border(&self, broker: BrokerIndex) -> bool {
+        self.confined().is_some_and(|confined| confined.is_across(broker))
+    }
+
     /// Returns the region of a broker.
     pub(crate) fn region(&self, broker: BrokerIndex) -> Option<&Label> {
-        self.brokers.as_ref()?.name(broker).map(NodeId::region)
+        self.brokers()?.name(broker).map(NodeId::region)
     }
 
     /// Returns the region of this broker.

@@ -333,6 +333,8 @@ pub struct Delivery {
     pub wants_sender: bool,
     /// True if an earlier connection may have got it.
     pub is_repeat: bool,
+    /// True if the entry was queued no later than the retained values for the newest subscription.
+    pub is_initial: bool,
     /// Time at which the store has made the event, which then waits for a commit.
     pub made_at: Time,
     /// Time that the message had spent in queues by then.
@@ -369,6 +371,8 @@ pub enum Event {
     Subscribed(Vec<Box<str>>),
     /// A message for the client.
     Delivery(Box<Delivery>),
+    /// A retained value or its deletion, for a new subscription that may have missed the live copy. It is in no queue.
+    Value(Box<Delivery>),
     /// The delivery with this packet id will not be repeated, so its `PUBREL` may leave.
     Received(u16),
     /// The packet id of a publish is free, so its `PUBCOMP` may leave.

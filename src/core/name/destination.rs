@@ -106,8 +106,11 @@ impl ClassSet {
     pub const ALL: Self = Self(0b1111);
     /// The acknowledged classes. A filter has one class or all, so between brokers this set marks subscribers that may lose messages.
     pub const RELIABLE: Self = Self(Self::one(Class::Ctrl).0 | Self::one(Class::Bulk).0);
-    /// The other classes.
-    pub const UNRELIABLE: Self = Self(Self::ALL.0 & !Self::RELIABLE.0);
+
+    /// Returns the other classes. The set must not have all of them.
+    pub(crate) const fn complement(self) -> Self {
+        Self(Self::ALL.0 & !self.0)
+    }
 
     /// Returns the set of one class.
     #[must_use]

@@ -111,9 +111,20 @@ impl Arrivals {
         reliable::flush(&mut self.batch, shared, now);
     }
 
+    /// Returns true if the commands announce new subscribers, and so must be committed before the flush. A client may answer
+    /// a message at once, and the subscribers may have sent that message.
+    pub const fn awaits_commit(&self) -> bool {
+        self.batch.holds_sessions
+    }
+
+    fn command(&mut self, command: Command) {
+        self.batch.holds_sessions |= command.adds_interest();
+        self.commands.push(command);
+    }
+
     /// Passes on a record of a broker with the given incarnation.
     fn record(&mut self, on: &Incoming, tenant: &Tenant, origin: BrokerIndex, incarnation: u64, record: Record) {
-        self.commands.push(Command::Record { edge: on.edge.key(), tenant: tenant.key(), origin, incarnation, record });
+        self.command(Command::Record { edge: on.edge.key(), tenant: tenant.key(), origin, incarnation, record });
     }
 
     /// Passes on a record about the peer itself, which needs no incarnation.

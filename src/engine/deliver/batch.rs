@@ -55,6 +55,8 @@ pub struct Batch {
     beside: bool,
     /// True if a lossy subscription has got a message of a reliable class since the last push.
     has_demoted: bool,
+    /// True if the frames for sessions must stay here until the next flush.
+    pub(crate) holds_sessions: bool,
     /// Memory for the copies of the current message.
     pub(crate) scratch: Scratch,
     /// Size in bytes of all collected frames, with their overhead.
@@ -259,13 +261,15 @@ impl Batch {
     pub(crate) fn push(&mut self, shared: &Shared, now: Time) {
         self.begin();
         self.scatter();
-        self.held = 0;
         // An empty flush says nothing about the targets, so publishers keep waiting for the slow ones.
         if !self.sessions.is_empty() || !self.links.is_empty() {
             self.slow.clear();
         }
         self.room.anywhere |= !self.sessions.is_empty();
-        self.push_to_sessions(now);
+        if !self.holds_sessions {
+            self.held = 0;
+            self.push_to_sessions(now);
+        }
         self.push_to_links(shared, now);
     }
 

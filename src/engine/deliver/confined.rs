@@ -95,7 +95,7 @@ pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &M
     // A store answers one session, which needs no record.
     let is_for_clients = message.shown.is_none() && !is_for_home(message.destination.raw().as_str());
     if let Some(region) = confined.region_of(target).filter(|_| is_for_clients) {
-        let route = ReplyRoute { origin: target, token: 0 };
+        let route = ReplyRoute::direct(target, 0);
         message.tenant.remember_reply(&request_key(region, reply), route, IN_TRANSIT_MS, now);
     }
 }

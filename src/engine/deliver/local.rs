@@ -167,8 +167,12 @@ impl LocalDelivery {
             && !is_for_home(reply.as_str())
             && !is_answer(reply.as_str())
         {
-            let route = ReplyRoute { origin: message.sender.origin(), token: message.reply_token.unwrap_or(0) };
-            let is_permission = found.routes.confined().is_some_and(|confined| confined.is_across(route.origin));
+            let mut route = ReplyRoute::direct(message.sender.origin(), message.reply_token.unwrap_or(0));
+            // Across the border of a confined region, a route also permits the reply. So none is inherited there.
+            let is_permission = found.routes.is_across_border(route.origin);
+            if !is_permission && !message.tenant.key().is_granted() {
+                route.inherited = message.inherited.filter(|broker| !found.routes.is_across_border(*broker));
+            }
             let lifetime_ms = if is_permission { REPLY_ROUTE_SHORT_MS } else { REPLY_ROUTE_MS };
             message.tenant.remember_reply(reply.as_str(), route, lifetime_ms, now);
         }

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
@@ -218,10 +219,11 @@ pub(crate) fn publish(
     let mark = progress.takers().and_then(|takers| takers.mark(publisher.session));
     let marked = mark.map(|mark| marked(message.headers, mark));
     let headers = marked.as_deref().unwrap_or(message.headers);
+    let inherited = if message.reply.is_empty() { None } else { choose::inherited_route(found, message) };
 
     loop {
         let further = progress.part as u64;
-        let part = Message { seq: message.seq + further, groups_only: further > 0, headers, ..*message };
+        let part = Message { seq: message.seq + further, groups_only: further > 0, headers, inherited, ..*message };
         if !progress.earlier.subscribers {
             publish_part(publisher, found, &part, progress, now, batch)?;
         }
@@ -261,7 +263,12 @@ fn publish_part(
     }
     let mut reply_route = choose::reply_route(shared, found, message, now);
     if let Some(lost) = reply_route.take_if(|route| choose::is_lost(found, message, route.origin)) {
-        progress.lost_requester = Some(lost.origin);
+        // The reply to a forwarded request needs only the first requester's broker.
+        let requester = lost.inherited.filter(|broker| found.routes.hop(*broker).is_some());
+        reply_route = requester.map(|broker| ReplyRoute::direct(broker, lost.token));
+        if requester.is_none() {
+            progress.lost_requester = Some(lost.origin);
+        }
     }
     let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
     let message = as_reply.as_ref().unwrap_or(message);

@@ -40,6 +40,7 @@ pub use retransmit::{poll_work, tick};
 /// Queues everything in a batch for its targets. Then sends acknowledgements and refusals to the origins of the
 /// messages.
 pub fn flush(batch: &mut Batch, shared: &Shared, now: Time) {
+    batch.holds_sessions = false;
     batch.push(shared, now);
     acknowledge(batch, shared, now);
     for refused in std::mem::take(&mut batch.refused) {

@@ -16,7 +16,7 @@ use glocal_core::name::Class;
 use glocal_core::queue::sched::{AckedFlow, CumulativeAck, Order, Pushed, QueuedFrame};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_wire::control::{Control, Delivered, LossQuery, Routed};
+use glocal_wire::control::{Control, Delivered, InterestUpdate, LossQuery, Routed};
 
 use crate::limits::HOPS_MAX;
 use crate::message::encoder::append;
@@ -123,9 +123,14 @@ fn queue(
         let Some(routed) = make() else { return Pushed::DroppedNewest };
         let is_urgent = is_urgent(class, &routed);
         let ack = cumulative_ack(ends, &routed).filter(|_| is_urgent);
+        let order = match routed.kind {
+            _ if !is_urgent => Order::Fifo,
+            InterestUpdate::KIND => Order::Leading,
+            _ => Order::Urgent,
+        };
         let mut frame = BytesMut::new();
         append(&mut frame, &routed.into());
-        let frame = QueuedFrame::new(frame.freeze()).pinned_as(if is_urgent { Order::Urgent } else { Order::Fifo });
+        let frame = QueuedFrame::new(frame.freeze()).pinned_as(order);
         let pushed = lanes.push(tenant.key(), class, frame, &handles, &brokers, now);
         if let Some(ack) = ack.filter(|_| pushed == Pushed::Queued) {
             lanes.sched_mut().merge_last(tenant.key(), ack);

@@ -19,6 +19,7 @@ use glocal_core::deny::Deny;
 use glocal_core::home::{HomeGroup, is_request};
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::inquiry::is_inquiry;
+use glocal_core::mesh::inboxes::is_inbox;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, NodeId, RawName};
@@ -477,7 +478,10 @@ impl Tracer<'_> {
             is_for_stored_sessions(&found, *other) || (found.responders && is_in_reach && table.unsynced().is_empty())
         };
         let others: Vec<_> = Class::ALL.into_iter().filter(|other| *other != class).filter(is_wanted).collect();
-        if others.is_empty() {
+        if others.is_empty() && is_inbox(name.as_str()) {
+            let text = "no known subscription matches this inbox, so only the reply to a request that has come here can reach it";
+            step.stop("no-subscriber", text.to_owned());
+        } else if others.is_empty() {
             step.stop("no-subscriber", "no subscription and no stream within reach matches this name".to_owned());
             step.similar = similar::filters(self.shared, self.tenant, &self.asker.principal, name);
         } else {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::access::identity::Role;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::NameForm;
 use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
 use glocal_core::sender;
@@ -219,6 +220,9 @@ fn relay_ext(ext: &mut ExtBuilder, targets: &[TargetGroups<'_>], message: &Messa
     if let Some(token) = message.reply_token {
         ext.reply_token(token);
     }
+    if let Some(broker) = message.inherited {
+        add_requester(ext, message, broker);
+    }
     if let Some(seal) = message.seal {
         ext.seal(seal);
     }
@@ -228,5 +232,12 @@ fn relay_ext(ext: &mut ExtBuilder, targets: &[TargetGroups<'_>], message: &Messa
         for group in &target.groups {
             builder.group(group.as_str());
         }
+    }
+}
+
+#[cold]
+fn add_requester(ext: &mut ExtBuilder, message: &Message<'_>, broker: BrokerIndex) {
+    if let Some(name) = message.tenant.table().routes().brokers().and_then(|brokers| brokers.name(broker)) {
+        ext.requester(&name.to_string());
     }
 }

@@ -88,6 +88,8 @@ fn associate(out: &mut Short, message: &Message<'_>) {
         tenant: _,
         hops: _,
         seal: _,
+        // Earlier releases do not know it. A forged one only adds a member of the tenant to the targets of a reply.
+        inherited: _,
         destination,
         reply,
         headers,

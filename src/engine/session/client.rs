@@ -244,8 +244,8 @@ impl Client {
     }
 
     /// Asks policy for a subscription and, if it is permitted, adds the command for it to `effects`. `tag` is the
-    /// client's text for the subscription, if the client does not use numbers. Other brokers do not learn of
-    /// `local_only` subscriptions.
+    /// client's text for the subscription, if the client does not use numbers. Of the `local_only`
+    /// subscriptions, other brokers learn only of reply inboxes.
     ///
     /// # Errors
     /// The reason for the refusal, which is not counted or logged yet.

@@ -16,7 +16,7 @@
 //! | `input`, `subscribe` | the other packets |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
-//! | `output`, `outbox`, `reading` | deliveries, with retained messages |
+//! | `output`, `outbox`, `reading`, `recent` | deliveries, with retained messages |
 //! | `site_states` | the topics that show which sites are reachable |
 //! | `store`, `attachment`, `register`, `overlap` | the session at a broker with a session store |
 //! | `notes`, `away`, `will` | events from other tasks; the time without a connection; the will |
@@ -57,6 +57,7 @@ mod overlap;
 mod parked;
 mod publish;
 mod reading;
+mod recent;
 mod register;
 mod repeats;
 mod share;

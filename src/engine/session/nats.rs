@@ -94,6 +94,8 @@ pub struct NatsSession {
     /// milliseconds.
     subscriptions: BTreeMap<Box<[u8]>, u32>,
     next_sid: u32,
+    /// True if the client has subscribed to a reply inbox since its last PING.
+    has_new_inbox: bool,
 }
 
 impl NatsSession {
@@ -118,6 +120,7 @@ impl NatsSession {
             refuses_added_keys: false,
             subscriptions: BTreeMap::new(),
             next_sid: 1,
+            has_new_inbox: false,
         }
     }
 
@@ -174,7 +177,8 @@ impl NatsSession {
         let text = qualified.as_deref().unwrap_or(subject);
         let queue_text = std::str::from_utf8(queue);
         let queue_name = queue_text.ok().filter(|q| !q.is_empty());
-        let is_inbox = subject.split(|b| *b == b'.').next() == Some(REPLY_TOKEN.as_bytes());
+        let mut tokens = subject.split(|b| *b == b'.');
+        let is_inbox = tokens.next() == Some(REPLY_TOKEN.as_bytes()) && !matches!(tokens.next(), Some(b"*" | b">"));
         let asked = if queue_text.is_err() || self.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
             Err(Deny::Limit)
         } else {
@@ -184,6 +188,7 @@ impl NatsSession {
             Ok(()) => {
                 self.subscriptions.insert(Box::from(sid), self.next_sid);
                 self.next_sid = self.next_sid.wrapping_add(1);
+                self.has_new_inbox |= is_inbox;
                 self.ok(effects);
             }
             Err(reason) => {
@@ -459,6 +464,10 @@ impl NatsSession {
                     return Ok(used);
                 }
                 Ok(Next::Op { op, bytes }) => {
+                    // A client that flushes may pass its inbox on next, in the payload of a message.
+                    if matches!(op, Op::Ping) && std::mem::take(&mut self.has_new_inbox) {
+                        effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
+                    }
                     // Earlier subscriptions must take effect before a publish is routed or a ping is answered.
                     let waits = matches!(op, Op::Pub { .. } | Op::Hpub { .. } | Op::Ping);
                     if waits && !effects.commands.is_empty() {

@@ -96,20 +96,28 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
 
 /// Delivers the messages and commands that the chunks contained.
 async fn carry_out(context: &Context, incoming: &Incoming, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
+    let committed = if arrivals.awaits_commit() { commit(context, incoming, arrivals).await } else { Ok(()) };
     arrivals.flush(&context.shared, context.clock.now());
     free(std::mem::take(&mut arrivals.forgotten));
     for tenant in arrivals.refused.drain(..) {
         tracing::warn!(edge = %incoming.edge.name(), peer = %incoming.edge.peer(), %tenant,
             "skipped a lane: this edge does not allow its tenant");
     }
+    committed?;
+    commit(context, incoming, arrivals).await
+}
+
+/// Gives the commands to the control task, and waits until they are in force.
+async fn commit(context: &Context, incoming: &Incoming, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
     let mut commands = std::mem::take(&mut arrivals.commands);
     commands.extend(Command::end_finished(&mut arrivals.batch));
-    if !commands.is_empty() {
-        for outcome in context.control.apply(commands).await {
-            if let Outcome::RecordRefused(error) = outcome {
-                tracing::warn!(edge = %incoming.edge.name(), peer = %incoming.edge.peer(), "a record is refused: {error}");
-                incoming.refuse()?;
-            }
+    if commands.is_empty() {
+        return Ok(());
+    }
+    for outcome in context.control.apply(commands).await {
+        if let Outcome::RecordRefused(error) = outcome {
+            tracing::warn!(edge = %incoming.edge.name(), peer = %incoming.edge.peer(), "a record is refused: {error}");
+            incoming.refuse()?;
         }
     }
     Ok(())

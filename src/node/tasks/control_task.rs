@@ -167,7 +167,8 @@ impl ControlTask {
             tracing::warn!(session = session.id(), remote = session.remote().map(tracing::field::display), "{line}");
         }
         // The answers follow the commit, so that a caller finds its change in the tables.
-        for job in self.answers.extract_if(.., |job| is_ready(&self.driver, &job.outcomes)) {
+        for job in self.answers.extract_if(.., |job| job.outcomes.iter().all(|outcome| self.driver.is_ready(*outcome)))
+        {
             // The caller may be gone.
             let _ = job.done.send(job.outcomes);
         }
@@ -181,15 +182,6 @@ impl ControlTask {
     fn weight(&self, tenant: TenantKey) -> u32 {
         self.driver.tenants().by_key(tenant).map_or(1, |tenant| tenant.section().weight)
     }
-}
-
-/// Returns true if no outcome has to wait for other brokers.
-fn is_ready(driver: &Driver, outcomes: &[Outcome]) -> bool {
-    outcomes.iter().all(|outcome| match outcome {
-        Outcome::Awaits(tenant) => driver.control().is_ready(*tenant),
-        Outcome::AwaitsInterest(tenant, until) => driver.control().is_home_known(*tenant, *until),
-        _ => true,
-    })
 }
 
 fn inspect(driver: &Driver) -> Inspection {

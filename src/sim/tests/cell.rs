@@ -131,7 +131,7 @@ impl Cell {
         let name = format!("job.{}", self.requests);
         let reply = format!("{}r", self.world.clients[&client].inbox);
         let publish = Publish { name: &name, class: Class::Live, reply: &reply, payload_bytes: 30, numbered: false };
-        self.world.publish(client, &publish, TENANT, &name, false, None);
+        self.world.publish(client, &publish, TENANT, &name, false);
         name
     }
 

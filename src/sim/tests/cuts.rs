@@ -96,7 +96,7 @@ impl Books {
         let name = format!("a.{}.{}", if is_job { "job" } else { "news" }, self.world.stats.published);
         let class = *self.world.random.pick(&Class::ALL).unwrap();
         let publish = Publish { name: &name, class, reply: "", payload_bytes: 30, numbered: true };
-        let id = self.world.publish(client, &publish, TENANT, &name, false, None).unwrap();
+        let id = self.world.publish(client, &publish, TENANT, &name, false).unwrap();
         let seq = *self.world.clients[&client].acks.last().unwrap();
         self.sent.push(Sent { client, seq, id, name, is_job });
     }

@@ -75,7 +75,7 @@ impl World {
         tenant: usize,
         raw: &str,
     ) -> Option<MessageId> {
-        let id = self.publish(number, publish, tenant, raw, false, None)?;
+        let id = self.publish(number, publish, tenant, raw, false)?;
         self.clients.get_mut(&number)?.requests.retain(|(_, other)| *other != id);
         Some(id)
     }
@@ -89,9 +89,6 @@ impl World {
         let class = self.random.pick(&Class::ALL).copied().unwrap_or(Class::Live);
         let publish = Publish { name: &got.reply, class, reply: "_INBOX.trap", payload_bytes: 20, numbered: false };
         let Some(answer) = self.publish_without_notice(number, &publish, tenant, &got.reply) else { return Ok(true) };
-        // The caller's broker is a target, so the owner's local subscriptions there may match.
-        let caller = self.oracle.clients.get(&id.0).map(|view| view.node);
-        self.oracle.messages.entry(answer).and_modify(|message| message.reply_to = caller);
         self.calls.answers.insert(answer, Answer { request: id, is_granted: !self.calls.have_ended });
         Ok(true)
     }

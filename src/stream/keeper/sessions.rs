@@ -52,6 +52,7 @@ mod fan_out;
 mod filters;
 mod host;
 mod maintenance;
+mod newcomers;
 mod peers;
 mod publish;
 mod queues;
@@ -72,6 +73,7 @@ pub(super) use ending::Ending;
 use fan_out::FanOut;
 use filters::Filters;
 use maintenance::Maintenance;
+use newcomers::Newcomers;
 use peers::Peer;
 pub(super) use peers::is_peer_request;
 pub(super) use publish::AcceptedPublish;
@@ -112,6 +114,7 @@ pub(super) struct Sessions {
     /// Messages that are not in all their queues yet. Every other change waits for them.
     fan_outs: VecDeque<FanOut>,
     debts: Debts,
+    newcomers: Newcomers,
     scans: BTreeMap<Number, Scans>,
     /// Scans that the rows name, until the start begins them again.
     owed: Vec<(Number, OwedValues)>,
@@ -144,6 +147,7 @@ impl Sessions {
             filters: Filters::default(),
             fan_outs: VecDeque::new(),
             debts: Debts::default(),
+            newcomers: Newcomers::default(),
             scans: BTreeMap::new(),
             owed: Vec::new(),
             ready: BTreeSet::new(),

@@ -4,8 +4,8 @@ use glocal_core::limits::{EXT_BYTES_MAX, QUEUE_GROUP_BYTES_MAX, TARGETS_MAX};
 use smallvec::SmallVec;
 
 use super::{
-    GROUPS_ONLY, INCARNATION, INCARNATIONS, ORIGIN, REDELIVERED, REPLY_TOKEN, SEAL, SENDER, SENDER_TEXT, SHOWN, STEPS,
-    SUBS, TARGETS,
+    GROUPS_ONLY, INCARNATION, INCARNATIONS, ORIGIN, REDELIVERED, REPLY_TOKEN, REQUESTER, SEAL, SENDER, SENDER_TEXT,
+    SHOWN, STEPS, SUBS, TARGETS,
 };
 use crate::EncodeError;
 
@@ -89,6 +89,11 @@ impl ExtBuilder {
             Some(subject) => self.raw(SHOWN, subject.as_bytes()),
             None => self,
         }
+    }
+
+    /// Adds [`REQUESTER`].
+    pub fn requester(&mut self, broker: &str) -> &mut Self {
+        self.raw(REQUESTER, broker.as_bytes())
     }
 
     /// Adds [`SEAL`].

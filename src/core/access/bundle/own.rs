@@ -40,6 +40,12 @@ impl Section {
         is_made_up(filter.tokens()) && self.keeps_to_own(principal)
     }
 
+    /// Returns true if a client may subscribe to a filter only for that reason.
+    pub(crate) fn is_only_for_answers(&self, principal: &Principal, filter: &RawFilter) -> bool {
+        self.may_await_answers(principal, filter)
+            && self.check_rules(principal, false, |allowed| allowed.covers(filter)).is_err()
+    }
+
     /// Works as [`Self::check_delivery`] for the inbox of an answer that goes to one session, and to no other subscriber.
     ///
     /// # Errors

@@ -8,9 +8,8 @@
 //! ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the receiver learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
-use super::views::{View, Views};
+use super::views::{View, Views, Visibility};
 use super::{Change, Interest, Local, Sum};
 use crate::backoff::Backoff;
 use crate::limits::{
@@ -18,7 +17,7 @@ use crate::limits::{
     INTEREST_RETRY_MS_MAX, INTEREST_UPDATE_BYTES_MAX, INTEREST_UPDATE_ENTRY_BYTES, INTEREST_UPDATES_AT_ONCE,
     INTEREST_UPDATES_WINDOW, METERED_LEASE_MS,
 };
-use crate::mesh::routes::{BrokerIndex, Confined};
+use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
 
 /// Bit in the numbers of all messages of a stream that has the long lease of a metered edge. The first message of a stream may have
@@ -250,16 +249,16 @@ impl Streams {
         }
     }
 
-    /// Adopts the tenant's confined brokers. Returns true if lists must be sent again, because their views have changed.
-    pub(crate) fn confine(&mut self, confined: Option<&Arc<Confined>>, local: &Local) -> bool {
+    /// Adopts the rules for the views. Returns true if lists must be sent again, because their views have changed.
+    pub(crate) fn set_visibility(&mut self, visibility: Visibility, local: &Local) -> bool {
         let sums = |streams: &Self| -> Vec<Sum> {
             streams.streams.keys().map(|puller| streams.views.of(*puller, local).sum).collect()
         };
-        if self.views.has(confined) {
+        if self.views.has(&visibility) {
             return false;
         }
         let before = sums(self);
-        self.views.renew(confined);
+        self.views.renew(visibility);
         self.streams.keys().for_each(|puller| self.views.open(*puller, local));
         let after = sums(self);
         let head = self.head();

@@ -576,7 +576,7 @@ fn a_confined_broker_gets_only_its_view_of_a_list() {
 
     let (mut local, mut streams) = (Local::default(), stream::Streams::default());
     ["a.1", "b.1"].into_iter().for_each(|text| drop(local.add(entry(text))));
-    streams.confine(Some(&confined("a.>")), &local);
+    streams.set_visibility(Visibility { confined: Some(confined("a.>")), ..Visibility::default() }, &local);
     let pull = stream::Pull { stream: 1, taken: 0, have: Sum::default(), end: false };
     streams.pull(BrokerIndex(1), pull, &local, Time(0), 9);
     assert_eq!(sent(&mut streams, &local), [(vec!["a.1".to_owned()], Some(sum_of(&["a.1"])))]);
@@ -587,6 +587,6 @@ fn a_confined_broker_gets_only_its_view_of_a_list() {
         streams.changed(change);
         assert_eq!(sent(&mut streams, &local), updates);
     }
-    assert!(streams.confine(Some(&confined("b.>")), &local));
+    assert!(streams.set_visibility(Visibility { confined: Some(confined("b.>")), ..Visibility::default() }, &local));
     assert_eq!(sent(&mut streams, &local), [(vec!["b.1".to_owned(), "b.2".to_owned()], Some(sum_of(&["b.1", "b.2"])))]);
 }

@@ -1,4 +1,5 @@
-//! The part of this broker's list of filters that a confined region gets: the entries that a message from there can match.
+//! The parts of this broker's list of filters that other brokers get. A confined region gets the entries that a message from there
+//! can match. Only some brokers get the [reply inboxes](crate::mesh::inboxes).
 //!
 //! A *view* has no copy of these entries, only their checksum.
 
@@ -8,16 +9,25 @@ use std::sync::Arc;
 use super::{Change, Interest, Local, Sum};
 use crate::access::bundle::Region;
 use crate::guard::{Guard, off};
+use crate::mesh::inboxes::InboxScope;
 use crate::mesh::routes::{BrokerIndex, Confined};
 use crate::name::{Label, RawFilter};
 
 /// Requests that a listener of a push consumer needs.
 const OF_CONSUMERS: &[u8] = b"$JS.API.CONSUMER.>";
 
+/// Rules that decide which entries each broker gets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Visibility {
+    pub(crate) confined: Option<Arc<Confined>>,
+    pub(crate) inboxes: Arc<InboxScope>,
+}
+
 /// The views of one tenant.
 #[derive(Debug, Default)]
 pub(super) struct Views {
-    confined: Option<Arc<Confined>>,
+    visibility: Visibility,
+    /// Checksums for the confined regions.
     sums: BTreeMap<Label, Sum>,
 }
 
@@ -27,22 +37,23 @@ pub(super) struct View<'v> {
     pub(super) local: &'v Local,
     pub(super) sum: Sum,
     region: Option<Region<'v>>,
+    has_inboxes: bool,
 }
 
 impl Views {
-    pub(super) fn has(&self, confined: Option<&Arc<Confined>>) -> bool {
-        self.confined.as_ref() == confined
+    pub(super) fn has(&self, visibility: &Visibility) -> bool {
+        self.visibility == *visibility
     }
 
-    /// Adopts other confined brokers. Each view must then be opened again.
-    pub(super) fn renew(&mut self, confined: Option<&Arc<Confined>>) {
-        self.confined = confined.cloned();
+    /// Adopts other rules. Each view must then be opened again.
+    pub(super) fn renew(&mut self, visibility: Visibility) {
+        self.visibility = visibility;
         self.close_all();
     }
 
     /// Begins to keep the checksum for a broker.
     pub(super) fn open(&mut self, puller: BrokerIndex, local: &Local) {
-        let Some(region) = self.confined.as_ref().and_then(|confined| confined.region_of(puller)) else { return };
+        let Some(region) = self.visibility.confined_region(puller) else { return };
         self.sums.entry(region.name().clone()).or_insert_with(|| {
             let mut sum = Sum::default();
             local
@@ -59,7 +70,7 @@ impl Views {
 
     /// Counts an entry that the list has gained or lost.
     pub(super) fn count(&mut self, Change { add, interest, .. }: &Change) {
-        let Some(confined) = &self.confined else { return };
+        let Some(confined) = &self.visibility.confined else { return };
         for (name, sum) in &mut self.sums {
             match confined.region(name).is_some_and(|region| shows(region, interest)) {
                 true if *add => sum.add(interest.digest()),
@@ -70,15 +81,29 @@ impl Views {
     }
 
     pub(super) fn of<'v>(&'v self, puller: BrokerIndex, local: &'v Local) -> View<'v> {
-        let region = self.confined.as_ref().and_then(|confined| confined.region_of(puller));
-        let sum = region.map_or(local.sum(), |region| self.sums.get(region.name()).copied().unwrap_or_default());
-        View { local, sum, region }
+        let region = self.visibility.confined_region(puller);
+        let has_inboxes = self.visibility.inboxes.readers.contains(&puller);
+        let sum = match region {
+            Some(region) => self.sums.get(region.name()).copied().unwrap_or_default(),
+            None if has_inboxes => local.sum,
+            None => local.sum_without_inboxes,
+        };
+        View { local, sum, region, has_inboxes }
+    }
+}
+
+impl Visibility {
+    fn confined_region(&self, broker: BrokerIndex) -> Option<Region<'_>> {
+        self.confined.as_ref()?.region_of(broker)
     }
 }
 
 impl View<'_> {
     pub(super) fn shows(&self, interest: &Interest) -> bool {
-        self.region.is_none_or(|region| shows(region, interest))
+        match self.region {
+            Some(region) => shows(region, interest),
+            None => self.has_inboxes || !interest.is_inbox(),
+        }
     }
 }
 
@@ -86,5 +111,5 @@ fn shows(region: Region<'_>, interest: &Interest) -> bool {
     if interest.is_deliver_subject() {
         return RawFilter::parse(OF_CONSUMERS).is_ok_and(|requests| region.may_write_some(&requests));
     }
-    region.may_serve(&interest.filter) || off(Guard::Inwards)
+    (!interest.is_inbox() && region.may_serve(&interest.filter)) || off(Guard::Inwards)
 }

@@ -15,6 +15,10 @@ use crate::time::Time;
 /// Longest turn of a class while another one waits, in packets. A session's write can be far longer.
 const QUANTUM_PACKETS_MAX: usize = 4;
 
+/// Bytes that the `ctrl` lane may send out of turn for its leading frames, beyond those that the tenant has sent in turn. So
+/// subscriptions take at most half of the tenant's share from its messages, and a long list delays no message for long.
+const LEAD_BYTES_MAX: usize = 8 * 1024;
+
 /// Limits and weights of class lanes, indexed by class.
 #[derive(Clone, Debug)]
 pub struct ClassConfig {
@@ -78,6 +82,8 @@ pub(super) struct ClassQueue {
     resting: [bool; 4],
     /// Bytes that each class may send, if the lanes need the credit of a line.
     credits: Option<[usize; 4]>,
+    /// Bytes that were sent out of turn, less those that were sent in turn since.
+    lead_bytes: usize,
 }
 
 impl ClassQueue {
@@ -250,7 +256,12 @@ impl ClassQueue {
             return None;
         }
         loop {
-            let (class, budget) = self.next_class(config, max_bytes)?;
+            let leads = self.leads();
+            let (class, budget) = if leads {
+                (Class::Ctrl, config.packet_bytes.clamp(1, max_bytes))
+            } else {
+                self.next_class(config, max_bytes)?
+            };
             let cut = Cut { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
             let lane = self.lane_mut(class);
             let mut aged = Lost::default();
@@ -258,7 +269,12 @@ impl ClassQueue {
             let (bytes, contents) = lane.take(cut, class == Class::Live, now, out, &mut aged);
             let ends_frame = !lane.is_mid_frame();
             drops.add(tenant, class, DropReason::Aged, aged);
-            self.round.charge(class, bytes);
+            if leads {
+                self.lead_bytes += bytes;
+            } else {
+                self.lead_bytes = self.lead_bytes.saturating_sub(bytes);
+                self.round.charge(class, bytes);
+            }
             self.end_round_if_empty();
             if bytes > 0 {
                 return Some(ClassSlice { class, bytes, contents, begins_frame, ends_frame });
@@ -292,6 +308,17 @@ impl ClassQueue {
         class.of_mut(&mut self.lanes)
     }
 
+    /// Returns true if the `ctrl` lane goes out of turn, because a message of another class could overtake a leading frame. It
+    /// needs no credit for that: a line charges the bytes afterwards.
+    #[inline]
+    fn leads(&self) -> bool {
+        let is_other = |class: Class| class != Class::Ctrl && self.can_send(class);
+        self.lane(Class::Ctrl).has_leading()
+            && self.lead_bytes < LEAD_BYTES_MAX
+            && !Class::Ctrl.of(&self.resting)
+            && Class::ALL.into_iter().any(is_other)
+    }
+
     /// Returns the class that has its turn, and the size of its slice. If frames must not be split, a class with a
     /// partly sent frame continues.
     fn next_class(&mut self, config: &ClassConfig, max_bytes: usize) -> Option<(Class, usize)> {
@@ -311,6 +338,7 @@ impl ClassQueue {
 
     fn end_round_if_empty(&mut self) {
         if self.is_empty() {
+            self.lead_bytes = 0;
             self.round.clear();
         }
     }

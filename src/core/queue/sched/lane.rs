@@ -98,6 +98,13 @@ impl Lane {
         fronts.chain(self.urgent_frames().next()).map(|frame| frame.queued).min()
     }
 
+    /// Returns true if a frame of [`Order::Leading`] waits, or is partly sent.
+    #[inline]
+    pub(super) fn has_leading(&self) -> bool {
+        let is_begun = || self.partial.as_ref().is_some_and(|frame| frame.order == Order::Leading);
+        self.urgent.as_ref().is_some_and(|urgent| urgent.has_leading() || is_begun())
+    }
+
     fn urgent_frames(&self) -> impl Iterator<Item = &QueuedFrame> {
         self.urgent.iter().flat_map(|urgent| urgent.frames())
     }
@@ -139,7 +146,7 @@ impl Lane {
             match frame.order {
                 Order::Fifo => {}
                 Order::Barrier => self.urgent.get_or_insert_default().note_barrier(),
-                Order::Urgent => return self.urgent.get_or_insert_default().push(frame),
+                Order::Urgent | Order::Leading => return self.urgent.get_or_insert_default().push(frame),
             }
         }
         self.frames.push_back(frame);

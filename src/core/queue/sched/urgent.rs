@@ -3,6 +3,9 @@
 //!
 //! Urgent frames keep their order among themselves and relative to barriers. They take at most about half of a busy lane's bytes.
 //! A cumulative acknowledgement replaces an older one that still waits, so a fast flow cannot fill a slow return path.
+//!
+//! A *leading* frame announces subscribers. No later message of its tenant should overtake it, in any class: the answer to that
+//! message could otherwise miss these subscribers.
 
 use std::collections::VecDeque;
 
@@ -19,6 +22,8 @@ pub enum Order {
     Fifo,
     /// The frame overtakes the [`Self::Fifo`] frames since the last barrier.
     Urgent,
+    /// The frame is urgent, and also leaves before the tenant's later messages.
+    Leading,
     /// No frame changes sides with it, because it defines handles for later frames.
     Barrier,
 }
@@ -61,6 +66,8 @@ pub(super) struct Urgent {
     barriers_sent: u64,
     /// Bytes that have overtaken the lane's next ordinary frame.
     overtaken_bytes: usize,
+    /// Number of leading frames among `entries`.
+    leading: usize,
 }
 
 impl Urgent {
@@ -72,7 +79,12 @@ impl Urgent {
         self.entries.iter().map(|entry| &entry.frame)
     }
 
+    pub(super) const fn has_leading(&self) -> bool {
+        self.leading > 0
+    }
+
     pub(super) fn push(&mut self, frame: QueuedFrame) {
+        self.leading += usize::from(frame.order == Order::Leading);
         self.entries.push_back(Entry { frame, barriers: self.barriers_pushed, ack: None });
     }
 
@@ -101,15 +113,22 @@ impl Urgent {
     pub(super) fn pop_before(&mut self, next: Option<&QueuedFrame>) -> Option<QueuedFrame> {
         let is_ready = self.entries.front().is_some_and(|entry| entry.barriers <= self.barriers_sent);
         let is_barrier = next.is_some_and(|next| next.order == Order::Barrier);
-        let has_had_share = next.is_some_and(|next| self.overtaken_bytes >= next.len());
+        let has_had_share = next.is_some_and(|next| self.overtaken_bytes >= next.len() && !self.leads(next));
         if is_ready && (is_barrier || !has_had_share) {
             let frame = self.entries.pop_front()?.frame;
+            self.leading -= usize::from(frame.order == Order::Leading);
             self.overtaken_bytes += next.map_or(0, |_| frame.len());
             return Some(frame);
         }
         self.overtaken_bytes = 0;
         self.barriers_sent += u64::from(is_barrier);
         None
+    }
+
+    /// Returns true if a leading frame waits, and `frame` is no older than the first urgent one. So `frame` waits only for
+    /// frames that were there before it.
+    fn leads(&self, frame: &QueuedFrame) -> bool {
+        self.has_leading() && self.entries.front().is_some_and(|first| first.frame.queued <= frame.queued)
     }
 
     pub(super) fn shrink_to(&mut self, frames: usize) {
@@ -125,14 +144,15 @@ mod tests {
     use super::*;
     use crate::time::Time;
 
-    /// Pushes one frame for each word, and returns the words in the order in which they leave. `!` marks an urgent frame and `|` a
-    /// barrier. `+a3` acknowledges the flow `a` through 3.
+    /// Pushes one frame for each word, and returns the words in the order in which they leave. `!` marks an urgent frame, `^` a
+    /// leading one and `|` a barrier. `+a3` acknowledges the flow `a` through 3.
     fn sent(words: &str) -> String {
         let mut lane = Lane::default();
-        for word in words.split(' ') {
-            let frame = QueuedFrame::new(Bytes::from(word.to_owned()));
+        for (word, micros) in words.split(' ').zip(0..) {
+            let frame = QueuedFrame { queued: Time(micros), ..QueuedFrame::new(Bytes::from(word.to_owned())) };
             match *word.as_bytes() {
                 [b'!', ..] => lane.push(frame.pinned_as(Order::Urgent)),
+                [b'^', ..] => lane.push(frame.pinned_as(Order::Leading)),
                 [b'|', ..] => lane.push(frame.pinned_as(Order::Barrier)),
                 [b'+', class, through] => {
                     let flow = AckedFlow { from: BrokerIndex(1), to: BrokerIndex(2), incarnation: 1, class };
@@ -158,6 +178,12 @@ mod tests {
     #[test]
     fn urgent_frames_starve_no_message() {
         assert_eq!(sent("abcd efgh !1 !2 !3 !4 !5"), "!1 !2 abcd !3 !4 efgh !5");
+    }
+
+    #[test]
+    fn only_earlier_messages_go_before_a_leading_frame() {
+        assert_eq!(sent("!1 !2 !3 ^4 m"), "!1 !2 !3 ^4 m");
+        assert_eq!(sent("ab ^1 ^2 ^3 cd"), "^1 ab ^2 ^3 cd");
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub(super) fn admit(
     // Only the answer to a request from the region may enter it, and this broker may be a mere relay of both.
     let is_relayed = targets.any(|target| target != shared.own);
     if let Some(reply) = str::from_utf8(message.reply).ok().filter(|reply| is_relayed && is_reply(reply)) {
-        let route = ReplyRoute { origin, token: message.reply_token.unwrap_or(0) };
+        let route = ReplyRoute::direct(origin, message.reply_token.unwrap_or(0));
         message.tenant.remember_reply(reply, route, IN_TRANSIT_MS, now);
     }
     true

@@ -7,7 +7,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::loss_report::{self, Counts};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
-use glocal_core::name::{Class, Destination, QueueGroup, RawName};
+use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::policy::Relay;
 use glocal_core::quota::work::Work;
 use glocal_core::table::Match;
@@ -102,12 +102,18 @@ fn message<'m>(
         incarnation,
         seq: frame.seq.unwrap_or(0),
         reply_token: fields.reply_token,
+        inherited: fields.requester.and_then(|name| broker_named(tenant, name)),
         hops: frame.hops + 1,
         redelivered: fields.redelivered,
         groups_only: fields.groups_only,
         shown: fields.shown.filter(|_| class.is_reliable()),
         seal: fields.seal,
     }
+}
+
+#[cold]
+fn broker_named(tenant: &Tenant, name: &str) -> Option<BrokerIndex> {
+    tenant.table().routes().brokers()?.index(&NodeId::parse(name).ok()?)
 }
 
 impl Lane {

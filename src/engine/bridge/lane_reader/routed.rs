@@ -67,7 +67,7 @@ impl Lane {
                     return incoming.refuse();
                 }
                 let tenant = Arc::clone(tenant);
-                arrivals.commands.push(Command::RoutedControl(RoutedControl { tenant, origin, incarnation, control }));
+                arrivals.command(Command::RoutedControl(RoutedControl { tenant, origin, incarnation, control }));
                 Ok(())
             }
             Ok(None) => Ok(()),

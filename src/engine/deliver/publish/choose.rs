@@ -180,9 +180,19 @@ pub(super) fn reply_route(shared: &Shared, found: &Match, message: &Message<'_>,
     }
     let name = message.destination.raw().as_str();
     if is_answer(name) {
-        return answer::broker(shared, &found.routes, name).map(|origin| ReplyRoute { origin, token: 0 });
+        return answer::broker(shared, &found.routes, name).map(|origin| ReplyRoute::direct(origin, 0));
     }
     message.tenant.replies().find(name, now)
+}
+
+/// Returns the broker of the first requester, if the message forwards a request from another broker.
+pub(super) fn inherited_route(found: &Match, message: &Message<'_>) -> Option<BrokerIndex> {
+    let routes = message.tenant.replies();
+    if routes.is_empty() || message.tenant.key().is_granted() {
+        return None;
+    }
+    let requester = routes.requester_of(str::from_utf8(message.reply).ok()?)?;
+    (!found.routes.is_across_border(requester)).then_some(requester)
 }
 
 /// Returns true if `broker` is cut off, and no copy of `message` is kept for it.
@@ -239,11 +249,13 @@ pub(super) fn brokers<'g>(
     }
 
     // A reply must not depend on the requester's subscription, which may not have crossed the mesh yet.
-    if let Some(route) = reply_route
-        && let Some(entry) = entry(brokers, route.origin, false)
-    {
-        entry.require();
-        entry.plain = true;
+    let Some(route) = reply_route else { return };
+    let inherited = route.inherited.filter(|broker| found.routes.is_routed_or_missed(*broker));
+    for requester in std::iter::once(route.origin).chain(inherited) {
+        if let Some(entry) = entry(brokers, requester, false) {
+            entry.require();
+            entry.plain = true;
+        }
     }
 }
 

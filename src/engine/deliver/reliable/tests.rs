@@ -37,6 +37,7 @@ mod members;
 mod mqtt;
 mod prepared;
 mod pulls;
+mod replies;
 mod request;
 mod sealed;
 mod sites;

@@ -10,6 +10,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::call::is_answer;
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
+use glocal_core::mesh::inboxes::is_inbox;
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, OwnedName};
 use glocal_core::policy::{Permit, Rule, Scope, Write};
@@ -48,6 +49,8 @@ pub(crate) struct Resolution {
     pub(super) home: Option<HomeCopy>,
     /// True for an MQTT topic that no known stream, stored session or subscriber wants.
     pub(super) is_unwanted: bool,
+    /// True for a reply to an inbox of the client's own tenant.
+    pub(super) is_reply: bool,
     copies: Copies,
 }
 
@@ -116,6 +119,7 @@ impl Resolution {
             found.forget_presumed();
         }
         Self {
+            is_reply: rule == Rule::Own && is_inbox(name.name().as_str()),
             tenant,
             rule,
             takes_calls,
@@ -137,6 +141,13 @@ impl Resolution {
                 Copies::Prepared(prepared) => prepared.is_current(shared.incarnation()),
                 Copies::Unknown | Copies::PerMessage => true,
             }
+    }
+
+    /// Returns true for a reply to an inbox that no session here has.
+    #[inline]
+    pub(super) fn is_remote_reply(&self) -> bool {
+        let mut subs = self.found.sessions.iter().flat_map(|target| &target.subs);
+        self.is_reply && !subs.any(|sub| is_inbox(sub.raw().as_str()))
     }
 
     /// Returns the fields that all plain messages of a sender here have in common.
@@ -169,8 +180,8 @@ impl Resolution {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());
-        // Only the general path takes a publish out of the usage.
-        if !pattern.is_counted() {
+        // Only the general path takes a publish out of the usage, and counts a reply without an inbox.
+        if !pattern.is_counted() || (self.is_reply && !self.found.has_receiver()) {
             return None;
         }
         let sessions = sessions.iter().filter(|target| own.echo() || target.session.id() != own.id());

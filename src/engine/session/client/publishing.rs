@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::access::identity::Role;
+use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, WORK_TABLE_NODE};
+use glocal_core::limits::{INBOX_ROUTED_WAIT_MS, INBOX_WAIT_MS, RELIABLE_WAIT_MS_MAX, WORK_TABLE_NODE};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::policy::Rule;
@@ -47,6 +48,8 @@ pub(super) struct Publishes {
     pub(super) announced: HashSet<TenantKey>,
     /// Tenant of the last announced publish.
     pub(super) announced_last: Option<TenantKey>,
+    /// True once the session has replied to an inbox at another broker.
+    has_replied: bool,
     /// Made for the first publish without a number that misses a broker.
     pub(super) pending_notices: Option<Box<PendingNotices>>,
     /// Made for the first request under a grant.
@@ -164,6 +167,7 @@ impl Publishes {
             accepted,
             announced: HashSet::new(),
             announced_last: None,
+            has_replied: false,
             pending_notices: None,
             caller: None,
             stores: BTreeSet::new(),
@@ -179,18 +183,26 @@ impl Publishes {
         })
     }
 
-    /// Tells the control half of the session's first publish in a tenant, which then comes again.
+    /// Tells the control half of the session's first publish in a tenant, and of its first reply to another broker. The publish
+    /// then comes again.
     #[inline(always)]
     fn announce(&mut self, attempt: Attempt<'_, '_>, effects: &mut Effects) -> Result<(), Unpublished<'static>> {
-        let tenant = attempt.resolution.tenant.key().own();
+        let Attempt { identity, resolution, now, .. } = attempt;
+        let tenant = resolution.tenant.key().own();
+        let commands_before = effects.commands.len();
         if self.announced_last != Some(tenant) {
             self.announced_last = Some(tenant);
             if self.announced.insert(tenant) {
-                effects.commands.push(Command::PublishFrom { session: attempt.identity.id, tenant });
-                return Err(Unpublished::Later);
+                effects.commands.push(Command::PublishFrom { session: identity.id, tenant });
             }
         }
-        Ok(())
+        if !self.has_replied && resolution.is_remote_reply() {
+            self.has_replied = true;
+            let has_route = resolution.tenant.replies().are_awaited(resolution.name.name().as_str(), now);
+            let wait_ms = if has_route { INBOX_ROUTED_WAIT_MS } else { INBOX_WAIT_MS };
+            effects.commands.push(Command::ReplyFrom { tenant, wait_ms });
+        }
+        if effects.commands.len() > commands_before { Err(Unpublished::Later) } else { Ok(()) }
     }
 
     /// Checks a new message, opens its call, and numbers it. `own` is the session's tenant.
@@ -233,6 +245,9 @@ impl Publishes {
             *seq += reached.further;
         }
         self.accepted.add(&resolution.tenant, resolution.class, outgoing.payload.len(), reached.wanted);
+        if !reached.wanted && resolution.is_reply {
+            resolution.tenant.counters().class(resolution.class).dropped(DropReason::NoInbox, 1);
+        }
         if !is_counted {
             self.accepted.exempt(outgoing.payload);
         }

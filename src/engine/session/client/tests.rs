@@ -179,7 +179,7 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
             }
             // A requester at another broker waits for a reply with this name.
             Step::Asked => {
-                let route = ReplyRoute { origin: BrokerIndex(0), token: 7 };
+                let route = ReplyRoute::direct(BrokerIndex(0), 7);
                 assert!(node.tenant("tenantA").replies().remember("a", route, REPLY_ROUTE_MS, NOW));
             }
             Step::Flush => effects.flush(&node.shared, NOW),

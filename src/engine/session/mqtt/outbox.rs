@@ -56,6 +56,8 @@ pub(super) struct Entry {
     pub(super) is_repeat: bool,
     /// True if its packet id comes from its sequence, and the store keeps it until the client has answered.
     pub(super) has_packet_id: bool,
+    /// True for a retained value that the store has read for a new subscription.
+    pub(super) is_initial_value: bool,
 }
 
 /// State that the session store keeps for a delivery.

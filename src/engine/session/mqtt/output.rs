@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
+use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::{PAGE_REQUEST, RESPONSE_HEADER, Retained};
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::inbox::Lanes as _;
@@ -21,6 +22,7 @@ use super::end::MqttEnd;
 use super::outbox::Arrival;
 use super::site_states::{self, Notification, is_site_state};
 use super::state::{Phase, State};
+use super::store::{arrival_of, record_of};
 use crate::deliver::transit;
 use crate::limits::{WORK_DECISION, WORK_KEPT, WORK_OPERATION, WORK_SESSION_COPY};
 use crate::message::asked::Asked;
@@ -80,11 +82,16 @@ impl State {
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
         let own = match self.phase {
-            Phase::Greeting(_) => [None; 3],
-            Phase::Connected => {
-                [self.looks_at, self.reading.wakes_at(), self.site_states.as_ref().map(|states| states.looks_at())]
+            Phase::Greeting(_) => [None; 4],
+            Phase::Connected => [
+                self.looks_at,
+                self.reading.wakes_at(),
+                self.recent.as_ref().and_then(|recent| recent.wakes_at()),
+                self.site_states.as_ref().map(|states| states.looks_at()),
+            ],
+            Phase::Away { since, retries_at } => {
+                [retries_at.or_else(|| Some(self.next_deadline(since))), None, None, None]
             }
-            Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None, None],
         };
         own.into_iter()
             .chain([
@@ -118,11 +125,13 @@ impl State {
         self.send_held(&mut turn);
         let is_left = self.send_lanes(&mut turn);
         while self.send_page(&mut turn) {}
+        self.send_offered(is_left, &mut turn);
         for (class, written) in Class::ALL.into_iter().zip(turn.written).filter(|(_, written)| *written > 0) {
             self.client.tenant().counters().class(class).written.add(written);
         }
         self.client.tenant().usage().deliver(turn.delivered);
         self.ask_for_page(now, effects);
+        self.recent.take_if(|recent| recent.has_ended(now) && self.reading.is_idle());
         self.report_to_store(now);
         self.charge_memory();
         self.look(is_left, now)
@@ -280,11 +289,48 @@ impl State {
     #[inline]
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
         let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival));
-        if is_second_copy || self.withholds_forgery(record.name) {
+        if is_second_copy || self.withholds_forgery(record.name) || !self.note_value(record, arrival) {
             return arrival.entry.into_iter().for_each(|entry| self.outbox.give_up(entry, record.qos));
         }
-        self.reading.note_live(record, arrival.at);
         self.send(record, arrival, turn);
+    }
+
+    /// Notes a retained message while a subscription is new. Returns false for a value that is older than one that the client has.
+    #[inline]
+    fn note_value(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
+        let Some(recent) = &mut self.recent else { return true };
+        if arrival.entry.is_some_and(|entry| entry.is_initial_value) {
+            return !recent.is_superseded(record.name);
+        }
+        if Facts::read(record.headers).retain {
+            recent.note_live(record.name, arrival.at);
+        }
+        true
+    }
+
+    /// Sends the values that the session store has offered, and whose live copies have not come. `is_left` is true if the lanes
+    /// have messages, which may be such copies.
+    fn send_offered(&mut self, is_left: bool, turn: &mut Turn<'_>) {
+        let Some(mut recent) = self.recent.take() else { return };
+        while !is_left
+            && turn.has_room()
+            && self.outbox.is_open(&self.terms)
+            && !self.outbox.has_backlog()
+            && let Some(value) = recent.pop_due(turn.now)
+            && let Some(message) = Message::decode(&value.message)
+        {
+            turn.effects.batch.work.add(WORK_SESSION_COPY);
+            let name = message.name.as_bytes();
+            let is_hidden = names::is_reserved(name) || is_site_state(name);
+            if !is_hidden && recent.lacks_live_copy(name) && may_read(&self.identity, name) {
+                recent.note_offered(name, turn.now);
+                let arrival = arrival_of(&value, turn.now);
+                self.client.tenant().counters().class(arrival.class).delivered.add(1);
+                self.send(&record_of(&value, &message, None), arrival, turn);
+            }
+        }
+        recent.postpone(turn.now);
+        self.recent = Some(recent);
     }
 
     #[inline]
@@ -313,7 +359,8 @@ impl State {
             };
             // The home has checked the reader, too, but it may have an older bundle.
             let is_hidden = names::is_reserved(name.as_bytes()) || !tag.takes(name.as_bytes());
-            if is_hidden || self.reading.is_superseded(name) || !may_read(&self.identity, name.as_bytes()) {
+            let is_superseded = self.recent.as_ref().is_some_and(|recent| self.reading.is_superseded(name, recent));
+            if is_hidden || is_superseded || !may_read(&self.identity, name.as_bytes()) {
                 continue;
             }
             if self.withholds_forgery(name.as_bytes()) {
@@ -333,7 +380,7 @@ impl State {
             let age_ms = u64::from(age_seconds) * 1000;
             self.send(&record, Arrival { class: Class::Bulk, at, age_ms, entry: None }, turn);
         }
-        self.reading.set_page(page.slice_ref(rest));
+        self.reading.set_page(page.slice_ref(rest), turn.now);
         rest.is_empty()
     }
 
@@ -353,8 +400,8 @@ impl State {
             {
                 Ok(true) => {}
                 Ok(false) => {
-                    self.reading.give_up(number);
-                    self.count_not_retained(1);
+                    let is_first_read = self.reading.give_up(number);
+                    self.count_not_retained(is_first_read.into());
                 }
                 Err(_) => self.reading.pause(number, now),
             }

@@ -208,6 +208,12 @@ impl State {
         if let Attempt::Published(published) = &attempt {
             self.store.published = self.store.published.saturating_add(1);
             self.store.is_ordered |= message.retain;
+            // With No Local, the client gets no live copy of its own value.
+            if message.retain
+                && let Some(recent) = &mut self.recent
+            {
+                recent.note_live(message.name, now);
+            }
             if published.is_unwanted && number.is_some() {
                 self.note_unreceived(message, now);
             }

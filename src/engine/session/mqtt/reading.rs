@@ -3,28 +3,27 @@
 //! The session asks the home for one page of each subscription at a time, for many subscriptions at once. It cannot know the size
 //! of an answer, and expects that of the last ones. It discards a page for which it has no room, and asks for it again later.
 //!
-//! Live messages do not wait for all that. So the session remembers the topics of those with the retain flag, and skips the
-//! retained messages of these topics, which could be older.
+//! Live messages do not wait for all that, and other brokers may not know the subscription yet. So a job later reads the values
+//! that have changed since, and the session skips [those of which it has got a live copy](super::recent).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::hash::fnv1a;
 use glocal_core::limits::{
     MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS,
 };
 use glocal_core::mqtt::{PAGE_FILTERS, Page, PageRequest, Unread};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
-use glocal_wire::mqtt::headers::Facts;
 
 use super::extension::Extension;
+use super::recent::Recent;
 use crate::limits::MQTT_COMMIT_MS_MAX;
-use crate::message::record::{Record, Tag};
+use crate::message::record::Tag;
 
-/// Maximum number of topics with newly retained messages that a session remembers while it reads retained ones.
-const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
+/// Pauses before the further reads of a job, in milliseconds. The first one suits near brokers, and the second one slow links.
+const REREAD_PAUSES_MS: [u64; 2] = [500, 5_000];
 
 /// Subscription that gets retained messages.
 #[derive(Debug)]
@@ -39,11 +38,41 @@ pub(super) struct Job {
     tag: Tag,
     began: Time,
     unread: Unread,
+    /// For each request's filters, the last sequence that has been read.
+    read_until: Vec<u64>,
+    /// Number of complete reads.
+    reads: usize,
 }
 
 impl Job {
     pub(super) fn new(text: &str, sid: u32, filters: Arc<[RawFilter]>, tag: Tag, now: Time) -> Self {
-        Self { text: text.into(), sid, filters, done: 0, tag, began: now, unread: Unread::ALL }
+        Self {
+            text: text.into(),
+            sid,
+            filters,
+            done: 0,
+            tag,
+            began: now,
+            unread: Unread::ALL,
+            read_until: Vec::new(),
+            reads: 0,
+        }
+    }
+
+    /// Begins to read the filters after the first `done` ones.
+    fn turn_to(&mut self, done: usize) {
+        self.done = done;
+        let last_read = self.read_until.get(done / PAGE_FILTERS).copied().unwrap_or(0);
+        self.unread = Unread { first: last_read.saturating_add(1), ..Unread::ALL };
+    }
+
+    /// Ends the read of the current filters, and goes on to the next ones.
+    fn finish_filters(&mut self) {
+        match self.read_until.get_mut(self.done / PAGE_FILTERS) {
+            Some(last_read) => *last_read = self.unread.last,
+            None => self.read_until.push(self.unread.last),
+        }
+        self.turn_to(self.done + PAGE_FILTERS);
     }
 
     fn is_wanted(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> bool {
@@ -78,7 +107,7 @@ struct Answered {
     at: Time,
 }
 
-/// Jobs of one session. Each is in one of three places.
+/// Jobs of one session. Each is in one of four places.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     /// Jobs whose next page must be asked for.
@@ -86,6 +115,10 @@ pub(super) struct Reading {
     /// Jobs that wait for the home, by the numbers of their requests.
     asked: BTreeMap<u64, Job>,
     pages: VecDeque<Answered>,
+    /// Jobs that pause before their next read, by its time and the number of their subscription.
+    paused: BTreeMap<(Time, u32), Job>,
+    /// True if a job reads again. A broker without edges knows each subscription at once.
+    rereads: bool,
     job_bytes: usize,
     page_bytes: usize,
     /// Size of the recent large pages.
@@ -99,17 +132,21 @@ pub(super) struct Reading {
     extension: Extension,
     /// Number of the last request.
     last_number: u64,
-    /// Hashes of the names of live messages with the retain flag, each with the time of its last one.
-    live: BTreeMap<u64, Time>,
 }
 
 impl Reading {
-    pub(super) fn add(&mut self, job: Job, subscriptions: &BTreeMap<Box<str>, u32>) {
+    pub(super) fn add(&mut self, job: Job, subscriptions: &BTreeMap<Box<str>, u32>, rereads: bool) {
+        self.rereads = rereads;
         // A client that subscribes again and again leaves jobs behind.
         if self.due.len() > 2 * subscriptions.len() {
             let ended = self.due.iter().filter(|job| !job.is_wanted(subscriptions));
             self.job_bytes -= ended.map(Job::held_bytes).sum::<usize>();
             self.due.retain(|job| job.is_wanted(subscriptions));
+        }
+        if self.paused.len() > 2 * subscriptions.len() {
+            let ended = self.paused.values().filter(|job| !job.is_wanted(subscriptions));
+            self.job_bytes -= ended.map(Job::held_bytes).sum::<usize>();
+            self.paused.retain(|_, job| job.is_wanted(subscriptions));
         }
         self.job_bytes += job.held_bytes();
         self.due.push_back(job);
@@ -129,12 +166,23 @@ impl Reading {
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        self.resumes_at.or_else(|| (!self.asked.is_empty()).then_some(self.gives_up_at))
+        let waits_until = self.resumes_at.or_else(|| (!self.asked.is_empty()).then_some(self.gives_up_at));
+        waits_until.into_iter().chain(self.paused.keys().next().map(|(time, _)| *time)).min()
     }
 
-    /// Ends the waits whose time has come. Returns the number of jobs that were given up.
+    /// Returns true if no subscription reads, or will read again.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.job_bytes == 0
+    }
+
+    /// Ends the waits whose time has come. Returns the number of first reads that were given up.
     pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> usize {
         self.resumes_at.take_if(|time| *time <= now);
+        while let Some(first) = self.paused.first_entry()
+            && first.key().0 <= now
+        {
+            self.due.push_back(first.remove());
+        }
         if self.asked.is_empty() || now < self.gives_up_at {
             return 0;
         }
@@ -144,7 +192,7 @@ impl Reading {
         }
         let silent = std::mem::take(&mut self.asked);
         silent.values().for_each(|job| self.end(job));
-        silent.len()
+        silent.values().filter(|job| job.reads == 0).count()
     }
 
     /// Returns the number and payload of the next request that is due, and waits for its answer.
@@ -174,11 +222,11 @@ impl Reading {
         self.resumes_at = Some(now.plus_millis(RELIABLE_TICK_MS));
     }
 
-    /// Ends the job of a request.
-    pub(super) fn give_up(&mut self, number: u64) {
-        if let Some(job) = self.asked.remove(&number) {
-            self.end(&job);
-        }
+    /// Ends the job of a request. Returns true if that was its first read.
+    pub(super) fn give_up(&mut self, number: u64) -> bool {
+        let Some(job) = self.asked.remove(&number) else { return false };
+        self.end(&job);
+        job.reads == 0
     }
 
     /// Ends a job that has left its place.
@@ -189,7 +237,7 @@ impl Reading {
         }
     }
 
-    /// Takes the answer to a request. Returns false if it is no page, which ends the job.
+    /// Takes the answer to a request. Anything but a page ends the job. Returns false if a first read has failed.
     pub(super) fn on_answer(&mut self, number: u64, payload: &Bytes, now: Time) -> bool {
         if !self.pages.is_empty() && self.page_bytes >= self.room_bytes {
             self.on_discarded(number, payload.len(), now);
@@ -198,11 +246,11 @@ impl Reading {
         let Some(mut job) = self.take_answered(number, payload.len(), now) else { return true };
         let Some(page) = Page::decode(payload) else {
             self.end(&job);
-            return false;
+            return job.reads > 0;
         };
         job.unread = page.unread;
         if page.messages.is_empty() {
-            self.go_on(job);
+            self.go_on(job, now);
         } else {
             self.page_bytes += payload.len();
             self.pages.push_back(Answered {
@@ -231,12 +279,21 @@ impl Reading {
     }
 
     /// Goes on with a job whose client has its page.
-    fn go_on(&mut self, mut job: Job) {
+    fn go_on(&mut self, mut job: Job, now: Time) {
         if job.unread.is_empty() {
-            job.done += PAGE_FILTERS;
-            job.unread = Unread::ALL;
+            job.finish_filters();
         }
-        if job.done >= job.filters.len() { self.end(&job) } else { self.due.push_front(job) }
+        if job.done < job.filters.len() {
+            return self.due.push_front(job);
+        }
+        match REREAD_PAUSES_MS.get(job.reads) {
+            Some(pause_ms) if self.rereads => {
+                job.reads += 1;
+                job.turn_to(0);
+                self.paused.insert((now.plus_millis(*pause_ms), job.sid), job);
+            }
+            _ => self.end(&job),
+        }
     }
 
     pub(super) fn has_page(&self) -> bool {
@@ -251,32 +308,25 @@ impl Reading {
     }
 
     /// Sets the messages of the first page that the client has not got.
-    pub(super) fn set_page(&mut self, messages: Bytes) {
+    pub(super) fn set_page(&mut self, messages: Bytes, now: Time) {
         let Some(page) = self.pages.pop_front() else { return };
         if messages.is_empty() {
             self.page_bytes -= page.bytes;
-            self.go_on(page.job);
+            self.go_on(page.job, now);
         } else {
             self.pages.push_front(Answered { messages, ..page });
         }
     }
 
-    /// Records a live message for the client.
-    #[inline]
-    pub(super) fn note_live(&mut self, record: &Record<'_>, at: Time) {
-        if self.job_bytes > 0 && self.live.len() < MQTT_LIVE_TOPICS_MAX && Facts::read(record.headers).retain {
-            self.live.insert(fnv1a(record.name.iter().copied()), at);
-        }
-    }
-
     /// Returns true if a name has got a new retained message since the subscription of the first page began, or if that
     /// subscription has its message already.
-    pub(super) fn is_superseded(&self, name: &str) -> bool {
+    pub(super) fn is_superseded(&self, name: &str, recent: &Recent) -> bool {
         let Some(Answered { job, .. }) = self.pages.front() else { return false };
-        job.has_sent(name) || self.live.get(&fnv1a(name.bytes())).is_some_and(|at| *at > job.began)
+        let may_be_known = job.reads > 0 && !recent.lacks_live_copy(name.as_bytes());
+        job.has_sent(name) || may_be_known || recent.has_changed(name.as_bytes(), job.began)
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.job_bytes + self.page_bytes + self.live.len() * 2 * size_of::<(u64, Time)>()
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.job_bytes + self.page_bytes
     }
 }

@@ -20,6 +20,7 @@ use super::message::Will;
 use super::outbox::Outbox;
 use super::overlap::Overlap;
 use super::reading::{Job, Reading};
+use super::recent::Recent;
 use super::site_states::SiteStates;
 use super::terms::Terms;
 use crate::message::record::Tag;
@@ -76,11 +77,13 @@ pub(super) struct State {
 
     pub(super) outbox: Outbox,
     pub(super) reading: Reading,
+    /// Present while a subscription that gets retained values is new.
+    pub(super) recent: Option<Box<Recent>>,
     /// Present while a subscription may match the state of a site.
     pub(super) site_states: Option<Box<SiteStates>>,
     /// Time of the next look at lanes that the client does not empty.
     pub(super) looks_at: Option<Time>,
-    /// Memory of `outbox`, `reading`, `answers`, `site_states` and `overlap`.
+    /// Memory of `outbox`, `reading`, `recent`, `answers`, `site_states` and `overlap`.
     charge: Charge,
 }
 
@@ -212,6 +215,7 @@ impl State {
             deferred: None,
             outbox: Outbox::default(),
             reading: Reading::default(),
+            recent: None,
             site_states: None,
             looks_at: None,
         }
@@ -231,7 +235,8 @@ impl State {
     pub(super) fn charge_memory(&mut self) {
         let ids_bytes = self.overlap.as_ref().map_or(0, |overlap| overlap.held_bytes());
         let states_bytes = self.site_states.as_ref().map_or(0, |states| states.held_bytes());
-        let messages_bytes = self.outbox.held_bytes() + self.reading.held_bytes() + self.answers.held_bytes();
+        let retained_bytes = self.reading.held_bytes() + self.recent.as_ref().map_or(0, |recent| recent.held_bytes());
+        let messages_bytes = self.outbox.held_bytes() + retained_bytes + self.answers.held_bytes();
         self.charge.set_held(messages_bytes + ids_bytes + states_bytes);
     }
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use glocal_core::access::identity::{Credential, Role};
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_STORE_RETRY_MS};
-use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::class_of;
+use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{Attachment, Delivery, Event, Open, Opened, Request, StoreState, Takers};
-use glocal_core::name::Class;
 use glocal_core::sender;
 use glocal_core::time::{Time, UnixTime};
 use glocal_wire::mqtt::{Code, Qos, Step, encode, names};
@@ -28,6 +28,26 @@ use crate::message::record::{Record, Retain};
 use crate::session::client::Effects;
 
 const NO_ACTIVE_BROKER: &str = "the tenant's cell is changing its active broker: connect again";
+
+/// Returns the message of a delivery in the form of the lanes. `headers` replace those of the message.
+pub(super) fn record_of<'d>(delivery: &'d Delivery, message: &Message<'d>, headers: Option<&'d [u8]>) -> Record<'d> {
+    Record {
+        qos: Qos::from_bits(delivery.qos).unwrap_or(Qos::One),
+        retain: if delivery.is_retained { Retain::Always } else { Retain::Never },
+        share: None,
+        ids: &delivery.ids,
+        name: message.name.as_bytes(),
+        reply: message.reply,
+        headers: headers.unwrap_or(message.headers),
+        payload: message.payload,
+    }
+}
+
+/// Returns the class and the age of a delivery.
+pub(super) const fn arrival_of(delivery: &Delivery, now: Time) -> Arrival {
+    let age_ms = delivery.age_ms.saturating_add(now.micros_since(delivery.made_at) / 1000);
+    Arrival { class: class_of(delivery.qos), at: now, age_ms, entry: None }
+}
 
 impl State {
     /// Prepares the session for a new connection. `random` is 64 random bits.
@@ -233,6 +253,7 @@ impl State {
                 self.on_registered(&refused, effects);
             }
             Event::Delivery(delivery) => self.on_delivery(&delivery, now, effects),
+            Event::Value(value) => self.on_value(*value, now),
             Event::Received(id) => self.outbox.release(id, &self.terms, &mut effects.replies),
             Event::Released(id) => {
                 attached.releases = attached.releases.saturating_sub(1);
@@ -290,31 +311,38 @@ impl State {
     }
 
     fn on_delivery(&mut self, delivery: &Delivery, now: Time, effects: &mut Effects) {
-        let Delivery { seq, is_repeat, made_at, age_ms, .. } = *delivery;
+        let Delivery { seq, is_repeat, .. } = *delivery;
         let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
         let message = Message::decode(&delivery.message);
         let id = message.map_or(0, |message| message.id);
-        let entry = Entry { seq, id, is_repeat, has_packet_id: self.store.is_persistent && qos != Qos::Zero };
+        // A value from the table has no connection as its writer.
+        let is_value = message.is_some_and(|message| message.writer == Some(Writer::default()));
+        let entry = Entry {
+            seq,
+            id,
+            is_repeat,
+            has_packet_id: self.store.is_persistent && qos != Qos::Zero,
+            is_initial_value: is_value && delivery.is_initial && !is_repeat,
+        };
         let Some(message) = message.filter(|message| !names::is_reserved(message.name.as_bytes())) else {
             return self.outbox.give_up(entry, qos);
         };
         effects.batch.work.add(WORK_SESSION_COPY);
         effects.batch.work.add_bytes(delivery.message.len());
         let with_sender = if delivery.wants_sender { self.with_sender(&message) } else { None };
-        let record = Record {
-            qos,
-            retain: if delivery.is_retained { Retain::Always } else { Retain::Never },
-            share: None,
-            ids: &delivery.ids,
-            name: message.name.as_bytes(),
-            reply: message.reply,
-            headers: with_sender.as_deref().unwrap_or(message.headers),
-            payload: message.payload,
-        };
-        let class = if qos == Qos::Zero { Class::Live } else { Class::Ctrl };
-        self.client.tenant().counters().class(class).delivered.add(1);
-        let age_ms = age_ms.saturating_add(now.micros_since(made_at) / 1000);
-        self.outbox.hold(&record, Arrival { class, at: now, age_ms, entry: Some(entry) });
+        let record = record_of(delivery, &message, with_sender.as_deref());
+        let arrival = Arrival { entry: Some(entry), ..arrival_of(delivery, now) };
+        self.client.tenant().counters().class(arrival.class).delivered.add(1);
+        self.outbox.hold(&record, arrival);
+    }
+
+    /// Keeps a retained value for a new subscription, until its live copy has had the time to arrive.
+    fn on_value(&mut self, value: Delivery, now: Time) {
+        let room_bytes = self.client.tenant().memory().room();
+        let (Some(recent), Some(message)) = (&mut self.recent, Message::decode(&value.message)) else { return };
+        if recent.lacks_live_copy(message.name.as_bytes()) && !recent.offer(value, room_bytes, now) {
+            self.count_not_retained(1);
+        }
     }
 
     /// Returns the headers of a message with its author. The agents of other tenants stay hidden.

@@ -75,6 +75,9 @@ impl State {
             };
             match added {
                 Ok((sid, job)) => {
+                    if job.is_some() {
+                        self.recent.get_or_insert_default().subscribe(now);
+                    }
                     answer.jobs.extend(job.map(|job| (sid, job)));
                     answer.added.insert(sid, (answer.codes.len(), text.into()));
                     answer.codes.push(options.qos as u8);
@@ -242,7 +245,7 @@ impl State {
         let Deferred { is_subscribe, id, codes, problem, jobs, has_values, .. } = *answer;
         if !has_values || self.store.attached.is_none() {
             for job in jobs.into_values() {
-                self.reading.add(job, &self.subscriptions);
+                self.reading.add(job, &self.subscriptions, !self.identity.shared.links().is_empty());
             }
         }
         if is_subscribe {

@@ -172,7 +172,7 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
             "edges",
         ),
         R::BadTarget | R::Malformed => ("A neighbour has sent an invalid frame.", "edges"),
-        R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid | R::Parked | R::Revoked | R::NoTopic => {
+        R::Late | R::Gone | R::Early | R::Repeat | R::Unsaid | R::Parked | R::Revoked | R::NoTopic | R::NoInbox => {
             ("These drops break no delivery guarantee.", "status")
         }
     }

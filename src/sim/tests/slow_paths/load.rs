@@ -103,7 +103,7 @@ impl Load {
     /// which is no part of the measurements.
     pub(super) fn announce(&self, world: &mut World) {
         let publish = Publish { name: "nobody", class: Class::Live, reply: "", payload_bytes: 0, numbered: false };
-        world.publish(self.publisher, &publish, self.traffic.tenant, publish.name, false, None);
+        world.publish(self.publisher, &publish, self.traffic.tenant, publish.name, false);
     }
 
     /// Publishes the messages that are due.
@@ -142,7 +142,7 @@ impl Load {
         let Traffic { tenant, class, payload_bytes, .. } = self.traffic;
         let publish = Publish { name: &self.name, class, reply: "", payload_bytes, numbered: class.is_reliable() };
         let seq = world.clients[&self.publisher].next_seq;
-        let id = world.publish(self.publisher, &publish, tenant, &self.name, false, None).unwrap();
+        let id = world.publish(self.publisher, &publish, tenant, &self.name, false).unwrap();
         self.in_transit.push_back(Sent { id, seq, at: world.now });
     }
 

@@ -204,6 +204,7 @@ impl Trial {
             Event::Declined | Event::Detached => return self.disconnect(number),
             Event::Subscribed(refused) => assert!(refused.is_empty()),
             Event::Delivery(delivery) => answers.push(device.receive(&delivery)),
+            Event::Value(_) => {}
             Event::Received(id) => completed.push(id),
             Event::Released(id) => device.orders.retain(|order| order.number != id),
         }

@@ -81,6 +81,8 @@ pub(super) struct Client {
     pub(super) attachment: Option<Attachment>,
     /// Sequence of the first entry for this attachment. Earlier ones with QoS 0 are dropped.
     pub(super) attached_from: u64,
+    /// Sequence after the last entry that a scan for retained values has queued.
+    pub(super) scanned_until: u64,
     /// See [`Open::live_until`].
     pub(super) live_until: Time,
     /// Latest time of a publish of this session that was refused for lack of memory.

@@ -169,14 +169,22 @@ impl Sessions {
     }
 
     fn send(&mut self, keeper: &mut Keeper, (number, attachment): (Number, Attachment), slot: Slot, entry: ForClient) {
-        let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
         let seq = slot.seq;
         let is_repeat = self.queues.send(keeper, number, slot);
-        let age_ms = age_ms(keeper, ns);
-        let delivery =
-            Delivery { seq, qos, is_retained, wants_sender, is_repeat, made_at: keeper.now, age_ms, ids, message };
+        let is_initial = self.clients.get(&number).is_some_and(|client| seq < client.scanned_until);
+        let delivery = Delivery { seq, is_repeat, is_initial, ..delivery_of(keeper, entry) };
         keeper.cache.visit(8);
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
+    }
+
+    /// Gives a connected client's session a value outside its queue. Only the session knows whether it has got the live copy.
+    pub(super) fn offer_value(&self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
+        if let Some(attachment) = self.clients.get(&number).and_then(|client| client.attachment)
+            && let Some(entry) = self.entry_for(keeper, number, ids, offer)
+        {
+            let delivery = delivery_of(keeper, entry);
+            keeper.notify(Notice::Event(attachment, Event::Value(Box::new(delivery))));
+        }
     }
 
     /// Sends waiting entries of a client, as far as its window has room.
@@ -259,6 +267,23 @@ impl Sessions {
         if let Some(attachment) = self.clients.get(&number).and_then(|client| client.attachment) {
             keeper.notify(Notice::Event(attachment, Event::Received(id)));
         }
+    }
+}
+
+/// Returns the first delivery of an entry, without a sequence.
+fn delivery_of(keeper: &Keeper, entry: ForClient) -> Delivery {
+    let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
+    Delivery {
+        seq: 0,
+        qos,
+        is_retained,
+        wants_sender,
+        is_repeat: false,
+        is_initial: false,
+        made_at: keeper.now,
+        age_ms: age_ms(keeper, ns),
+        ids,
+        message,
     }
 }
 

@@ -21,8 +21,8 @@ pub(super) enum Audience {
     All,
     /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it changes the table.
     Value,
-    /// A retained value that subscribers also get by direct routing (its *live* copy). A store gives it to them only if it has waited
-    /// in a peer's queue, because they may then have missed that copy.
+    /// A retained value that subscribers also get by direct routing (its *live* copy). A store gives it only to those that may have
+    /// missed that copy: to [new subscriptions](super::newcomers), and to all if it has waited in a peer's queue.
     Silent,
 }
 

@@ -75,10 +75,13 @@ impl Sessions {
             if self.peers.contains_key(&number) {
                 let want = ids.last().and_then(|want| Want::ALL.get(usize::try_from(*want).ok()?));
                 self.offer_to_peer(keeper, number, want.copied().unwrap_or_default(), &fan_out, &message);
+                continue;
+            }
+            let is_own = number == fan_out.source;
+            let offer = Offer { message: &message, encoded: &encoded, ns: fan_out.ns, audience: fan_out.here, is_own };
+            if fan_out.here == Audience::Silent {
+                self.offer_value(keeper, number, &ids, offer);
             } else if !self.has_live_copy(keeper, number, &fan_out, &message) {
-                let is_own = number == fan_out.source;
-                let offer =
-                    Offer { message: &message, encoded: &encoded, ns: fan_out.ns, audience: fan_out.here, is_own };
                 self.offer(keeper, number, &ids, offer);
             }
         }
@@ -109,10 +112,16 @@ impl Sessions {
     fn receivers(&self, keeper: &mut Keeper, fan_out: &FanOut, message: &Message<'_>) -> Vec<(Number, u64)> {
         let is_for_clients = !matches!(fan_out.here, Audience::Nobody | Audience::Silent);
         let is_for_peers = fan_out.elsewhere != Audience::Nobody;
+        let is_for_newcomers = fan_out.here == Audience::Silent && self.newcomers.may_have_any(keeper.now);
         let mut receivers = Vec::new();
+        let mut subscriptions_seen = 0;
         let lookups = self.filters.find(message.name, |holders| {
             if is_for_clients {
                 receivers.extend(holders.subscriptions());
+            } else if is_for_newcomers {
+                let subscriptions = holders.subscriptions().inspect(|_| subscriptions_seen += 1);
+                receivers
+                    .extend(subscriptions.filter(|subscription| self.newcomers.contains(*subscription, keeper.now)));
             }
             let peers = holders.peers.iter().filter(|demand| is_for_peers && demand.peer != fan_out.source);
             receivers.extend(peers.map(|demand| (demand.peer, demand.want as u64)));
@@ -124,7 +133,7 @@ impl Sessions {
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
             receivers.extend(self.peers.keys().map(|home| (*home, Want::Values as u64)));
         }
-        keeper.cache.visit(4 * lookups + receivers.len());
+        keeper.cache.visit(4 * lookups + subscriptions_seen + receivers.len());
         receivers.retain(|(number, _)| *number >= fan_out.next);
         receivers.sort_unstable_by(|one, other| other.cmp(one));
         // Several filters of one subscription can match.

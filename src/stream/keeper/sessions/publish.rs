@@ -207,7 +207,7 @@ pub(super) fn retain_for_broker(
         (Outcome::Stale, Some(sessions)) => sessions.plan_correction(keeper, message.name, agent),
         (Outcome::Changed | Outcome::Same, Some(sessions)) => {
             let signed = table::signed(&message, agent);
-            sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Nobody, Audience::Silent, 0));
+            sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Silent, Audience::Silent, 0));
         }
         (Outcome::Changed, None) => keeper.catalog.tenant.published += u64::from(!message.payload.is_empty()),
         (Outcome::Stale | Outcome::Same, None) => {}

@@ -289,6 +289,9 @@ impl Sessions {
         }
         self.limit_queues(keeper);
         let next = self.queues.get(number).map_or(0, |queue| queue.next);
+        if let Some(client) = self.clients.get_mut(&number) {
+            client.scanned_until = next;
+        }
         if let Some(scans) = self.scans.get_mut(&number) {
             scans.pace.add(value.message.len(), next);
             let (payer, _) = scans.current;

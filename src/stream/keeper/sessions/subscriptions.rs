@@ -43,6 +43,7 @@ impl Sessions {
             }
             if *needs_values {
                 self.begin_paid_scan(keeper, (number, account), id, &subscription.filters);
+                self.newcomers.add((number, id), keeper.now);
             }
         }
         if progress == Progress::Done(())
@@ -99,7 +100,10 @@ impl Sessions {
         let account = client.account;
         let old = match new {
             Some(new) => client.subscriptions.insert(id, Box::new(new.clone())),
-            None => client.subscriptions.remove(&id),
+            None => {
+                self.newcomers.remove((number, id));
+                client.subscriptions.remove(&id)
+            }
         };
         let old = old.as_deref();
         if is_persistent && (old.is_some() || new.is_some()) {

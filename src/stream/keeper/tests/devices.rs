@@ -68,6 +68,8 @@ pub(super) struct Device {
     pub(super) was_present: bool,
     /// Names and payloads that the client has passed to its application.
     pub(super) received: Vec<(String, String)>,
+    /// Retained values that the store has offered outside the queue.
+    pub(super) offered: Vec<(String, String)>,
     /// Packet ids of deliveries with QoS 2 that are not released.
     pub(super) held: BTreeSet<u16>,
     /// Answers that the connection has not sent yet.
@@ -123,6 +125,10 @@ impl Device {
             Event::Declined | Event::Detached => self.lose_connection(),
             Event::Subscribed(refused) => self.refused += refused.len(),
             Event::Delivery(delivery) => self.receive(&delivery),
+            Event::Value(value) => {
+                let message = Message::decode(&value.message).unwrap();
+                self.offered.push((message.name.into(), String::from_utf8_lossy(message.payload).into()));
+            }
             Event::Received(id) => self.complete(id),
             Event::Released(id) => _ = self.unreleased.take_if(|own| *own == id),
         }

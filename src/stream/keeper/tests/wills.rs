@@ -388,3 +388,16 @@ fn a_prompt_will_from_a_broker_without_a_store_does_not_replace_a_later_connecti
     devices.pass(MQTT_STALE_REPEAT_MS + 500);
     devices.assert_state(viewers, "online");
 }
+
+#[test]
+fn only_a_new_subscription_is_offered_the_values_of_a_broker_without_a_store() {
+    let (mut devices, old) = Devices::watched();
+    devices.pass(glocal_core::limits::MQTT_NEW_SUBSCRIPTION_MS);
+    let new = devices.add_subscriber("late", HOME, "status.>", 1);
+    for (sent_ms, payload) in [(10, "online"), (20, "")] {
+        devices.say_at_broker((1, 0), sent_ms, payload);
+    }
+    let wanted = ["online", ""].map(|payload| (TOPIC.to_owned(), payload.to_owned()));
+    assert_eq!(devices.all[new].offered, wanted);
+    assert!(old.iter().all(|viewer| devices.all[*viewer].offered.is_empty()));
+}

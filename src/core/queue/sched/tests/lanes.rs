@@ -232,3 +232,21 @@ fn a_lane_that_is_half_full_keeps_no_more_memory_than_its_frames() {
         assert!(!take(&mut lanes), "{class:?}: a frame that was taken when the lane was full stands alone");
     }
 }
+
+#[test]
+fn a_leading_frame_goes_before_other_classes_but_takes_at_most_half() {
+    let mut lanes = ClassLanes::new(ClassConfig { weights: [100, 1, 1, 1], ..ClassConfig::new(1 << 20) });
+    let _ = lanes.push(Class::Live, named(b'a', 2_000), ZERO);
+    let _ = lanes.pop_slice(1_000, ZERO, &mut Vec::new(), &mut Drops::new());
+    let _ = lanes.push(Class::Ctrl, named(b'i', 50).pinned_as(Order::Leading), ZERO);
+    let _ = lanes.push(Class::Live, named(b'b', 50), ZERO);
+    assert_eq!(drain(&mut lanes, ZERO).0[..50], [b'i'; 50]);
+
+    for _ in 0..100 {
+        let _ = lanes.push(Class::Ctrl, named(b'i', 1_000).pinned_as(Order::Leading), ZERO);
+        let _ = lanes.push(Class::Live, named(b'a', 1_000), ZERO);
+    }
+    let (bytes, _) = drain(&mut lanes, ZERO);
+    let live = bytes[..100_000].iter().map(|byte| usize::from(*byte == b'a')).sum::<usize>();
+    assert!((43_000..50_000).contains(&live), "{live}");
+}

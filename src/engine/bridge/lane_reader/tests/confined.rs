@@ -50,6 +50,7 @@ struct Sent<'s> {
     headers: &'s str,
     shown: Option<&'s str>,
     groups_only: bool,
+    requester: Option<&'s str>,
 }
 
 const PRESS: Sent<'_> = Sent {
@@ -59,6 +60,7 @@ const PRESS: Sent<'_> = Sent {
     headers: "",
     shown: None,
     groups_only: false,
+    requester: None,
 };
 const STORE: Sent<'_> = Sent { sender: "tenantA", ..PRESS };
 const ANSWER: Sent<'_> = Sent { name: "_INBOX.x", shown: Some(""), ..STORE };
@@ -74,6 +76,9 @@ impl Sent<'_> {
         lane.unsplit(encode(&AnnounceSender { handle: SENDER, session: 1, tenant, region, agent, uid }.into()));
         let mut ext = ExtBuilder::new();
         ext.origin(origin).incarnation(7).sender(SENDER).groups_only(self.groups_only).shown(self.shown);
+        if let Some(broker) = self.requester {
+            ext.requester(broker);
+        }
         ext.targets().target(target);
         if class.is_reliable() {
             ext.steps([0]).incarnations([7]);
@@ -203,7 +208,7 @@ fn a_client_of_a_site_answers_only_the_requests_that_went_there() {
     let mut admin = hub.client("tenantA", "admin");
     admin.say(&mut hub, subscribe(1, "_INBOX.>"));
     // This route leads the order to the site, as the subscription of a device would.
-    let route = ReplyRoute { origin: BrokerIndex(REGION_B), token: 0 };
+    let route = ReplyRoute::direct(BrokerIndex(REGION_B), 0);
     hub.tenant("tenantA").remember_reply("orders.region-b.press", route, REPLY_ROUTE_SHORT_MS, NOW);
     admin.send(&mut hub, &publish(None, None, "orders.region-b.press", "_INBOX.asked", b""));
     admin.send(&mut hub, &publish(None, None, "orders.region-a.press", "_INBOX.other", b""));
@@ -213,4 +218,21 @@ fn a_client_of_a_site_answers_only_the_requests_that_went_there() {
     }
     assert_eq!(messages(&admin.read()), ["_INBOX.asked=p"]);
     assert_eq!(drops(&hub, "tenantA", DropReason::Confined), 2);
+}
+
+#[test]
+fn no_route_is_inherited_across_the_border() {
+    let from_site = Sent { reply: "_INBOX.x", requester: Some(NODES[1]), ..PRESS };
+    let to_site = Sent { reply: "_INBOX.x", requester: Some(NODES[2]), ..ADMIN };
+    for is_confined in [true, false] {
+        for (sent, edge, origin, named) in [(from_site, TO_B, REGION_B, REGION_A), (to_site, TO_A, REGION_A, REGION_B)]
+        {
+            let mut hub = hub(is_confined);
+            let mut admin = hub.client("tenantA", "admin");
+            admin.say(&mut hub, subscribe(1, "readings.>"));
+            sent.arrives(&mut hub, edge, [origin, GLOBAL], Class::Live);
+            let route = hub.tenant("tenantA").replies().find("_INBOX.x", NOW).unwrap();
+            assert_eq!((route.origin.0, route.inherited), (origin, (!is_confined).then_some(BrokerIndex(named))));
+        }
+    }
 }

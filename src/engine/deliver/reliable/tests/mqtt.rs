@@ -13,6 +13,7 @@ use crate::shared::home_queues::Request;
 
 mod expiry;
 mod once;
+mod races;
 mod repeats;
 mod stored;
 mod subscribers;

@@ -28,8 +28,18 @@ impl Line {
 fn entry(seq: u64, qos: u8, is_repeat: bool, made_at: Time, age_ms: u64) -> Event {
     let message = Message { qos, name: "s.a", headers: HEADERS, ..Message::default() }.encode().into();
     let ids = Bytes::new();
-    let delivery =
-        Delivery { seq, qos, is_retained: false, wants_sender: false, is_repeat, made_at, age_ms, ids, message };
+    let delivery = Delivery {
+        seq,
+        qos,
+        is_retained: false,
+        wants_sender: false,
+        is_repeat,
+        is_initial: false,
+        made_at,
+        age_ms,
+        ids,
+        message,
+    };
     Event::Delivery(Box::new(delivery))
 }
 

@@ -1,0 +1,79 @@
+//! Announces the [reply inboxes](crate::mesh::inboxes) of this broker's clients. Those that are likely to end soon wait first.
+
+use std::collections::BTreeMap;
+
+use super::Control;
+use super::subscriptions::SubRecord;
+use crate::keys::TenantKey;
+use crate::limits::{INBOX_DELAY_MS, INBOX_THIN_DELAY_MS};
+use crate::mesh::inboxes::is_inbox;
+use crate::name::ClassSet;
+use crate::policy::{Permit, Read, Rule};
+use crate::time::Time;
+
+/// Inboxes that are not announced yet, by session and subscription number. Each has the time of its announcement.
+pub(super) type Unannounced = BTreeMap<(u64, u32), Time>;
+
+/// Returns true if a subscription is an inbox on which the client may get the messages of other clients.
+pub(super) fn is_announced(permit: &Permit<Read>) -> bool {
+    let Read(filter) = permit.object();
+    *permit.rule() == Rule::Own
+        && is_inbox(filter.raw().as_str())
+        && filter.classes() == ClassSet::ALL
+        && permit.tenant().is_some_and(|tenant| !tenant.section().is_only_for_answers(permit.principal(), filter.raw()))
+}
+
+impl Control {
+    /// Announces a new inbox, now or after its delay.
+    pub(super) fn add_inbox(&mut self, tenant: TenantKey, record: &SubRecord) {
+        let has_wildcard = record.sub.raw().tokens().any(|token| matches!(token, "*" | ">"));
+        let delay_ms = if self.mesh.inbox_scope(tenant).is_thin {
+            INBOX_THIN_DELAY_MS
+        } else if has_wildcard {
+            return self.interest.add(tenant, record.interest());
+        } else {
+            INBOX_DELAY_MS
+        };
+        self.unannounced.insert((record.sub.session().id(), record.sub.sid()), self.mesh.now.plus_millis(delay_ms));
+    }
+
+    /// Withdraws an inbox that has ended.
+    pub(super) fn remove_inbox(&mut self, tenant: TenantKey, record: &SubRecord) {
+        if self.unannounced.remove(&(record.sub.session().id(), record.sub.sid())).is_none() {
+            self.interest.remove(tenant, record.interest());
+        }
+    }
+
+    /// Announces the inboxes of a session without further delay, because its client waits until they are in force.
+    pub fn announce_inboxes_of(&mut self, session: u64) {
+        let waiting = self.unannounced.range((session, 0)..=(session, u32::MAX)).map(|(key, _)| *key).collect();
+        self.announce_inboxes(waiting);
+    }
+
+    /// Announces the inboxes whose delay is over.
+    pub(super) fn announce_due_inboxes(&mut self) {
+        let due = self.unannounced.iter().filter(|(_, at)| **at <= self.mesh.now).map(|(key, _)| *key).collect();
+        self.announce_inboxes(due);
+    }
+
+    fn announce_inboxes(&mut self, inboxes: Vec<(u64, u32)>) {
+        for (session, sid) in inboxes {
+            self.unannounced.remove(&(session, sid));
+            let Some(record) = self.subscriptions.find(session, sid) else { continue };
+            for tenant in record.reach.tenants() {
+                self.interest.add(*tenant, record.interest());
+            }
+        }
+    }
+
+    /// Notes that a publisher of `tenant` replies to an inbox that is not here. It must wait until [`Self::knows_inboxes`].
+    pub fn reply_from(&mut self, tenant: TenantKey) {
+        self.interest.reply_from(&mut self.mesh, &self.presence, tenant);
+    }
+
+    /// Returns true if the inboxes of all reachable brokers are known, or were requested at least `wait_ms` ago.
+    #[must_use]
+    pub fn knows_inboxes(&self, tenant: TenantKey, wait_ms: u64) -> bool {
+        self.interest.knows_inboxes(&self.mesh, tenant, wait_ms)
+    }
+}

@@ -1,0 +1,50 @@
+//! Follows brokers without presence for their [reply inboxes](crate::mesh::inboxes).
+//!
+//! This begins with the first reply for another broker, so a broker whose clients only publish costs the sites nothing. It ends
+//! with all other following, a minute after the last publisher.
+
+use super::{Following, Interests, Purpose};
+use crate::control::mesh::Mesh;
+use crate::control::presence::Presences;
+use crate::keys::TenantKey;
+use crate::mesh::routes::BrokerIndex;
+
+impl Following {
+    /// Returns the brokers that must be followed for their inboxes.
+    pub(super) fn inbox_origins(&self, mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
+        if self.replies_since.is_none() {
+            return Vec::new();
+        }
+        let routes = mesh.tables.routes(tenant);
+        mesh.inbox_scope(tenant).origins.iter().copied().filter(|origin| routes.is_routed_or_missed(*origin)).collect()
+    }
+}
+
+impl Interests {
+    /// Notes that a publisher of a tenant replies to an inbox that is not here.
+    pub(in crate::control) fn reply_from(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
+        if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut())
+            && following.is_whole
+            && following.replies_since.is_none()
+        {
+            following.replies_since = Some(mesh.now);
+            self.refresh(mesh, presences, tenant);
+        }
+    }
+
+    /// Returns true if brokers without presence are followed for their inboxes.
+    #[must_use]
+    pub fn is_following_inboxes(&self, tenant: TenantKey) -> bool {
+        self.following(tenant).is_some_and(|following| following.replies_since.is_some())
+    }
+
+    /// Returns true if the inboxes of all reachable brokers are known, or were requested at least `wait_ms` ago.
+    pub(in crate::control) fn knows_inboxes(&self, mesh: &Mesh, tenant: TenantKey, wait_ms: u64) -> bool {
+        let Some(following) = self.following(tenant) else { return true };
+        if following.replies_since.is_none_or(|since| mesh.now >= since.plus_millis(wait_ms)) {
+            return true;
+        }
+        let reachable = following.origins.values().filter(|followed| followed.in_reach);
+        reachable.filter(|followed| followed.purpose == Purpose::Inboxes).all(|followed| followed.pulled.is_complete())
+    }
+}

@@ -1,0 +1,143 @@
+//! Decides which brokers learn of each other's *reply inboxes*, the subscriptions on which clients wait for replies.
+//!
+//! A reply first follows the [route](crate::delivery::replies) of its request. That route is missing or wrong if a client has
+//! reconnected elsewhere, or has passed its inbox on in a payload. So inboxes are also announced as interest.
+//!
+//! Inboxes come and go with connections, and a fabric can have a thousand sites on paid links. So brokers are of two kinds.
+//! A *thin* broker gets only the inboxes of its own region. A *full* broker gets all inboxes, except those of confined regions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::routes::{BrokerIndex, Brokers};
+use crate::access::bundle::Section;
+use crate::call::is_answer;
+use crate::name::{Label, NodeId, REPLY_TOKEN};
+
+/// Returns true for the name or filter of a reply inbox: `_INBOX` and a literal second token. The replies to
+/// [calls](crate::call) need no inbox, because their names contain their broker.
+#[inline]
+#[must_use]
+pub fn is_inbox(text: &str) -> bool {
+    let Some(rest) = text.strip_prefix(REPLY_TOKEN).and_then(|rest| rest.strip_prefix('.')) else { return false };
+    let is_wide = matches!(rest.as_bytes(), [b'*' | b'>'] | [b'*', b'.', ..]);
+    !is_wide && !is_answer(text)
+}
+
+/// The brokers with which this one exchanges the inboxes of one tenant. All brokers derive it from the same signed section.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct InboxScope {
+    /// True if this broker is thin.
+    pub(crate) is_thin: bool,
+    /// Brokers that get the inboxes of this one.
+    pub(crate) readers: BTreeSet<BrokerIndex>,
+    /// Brokers whose inboxes this one gets.
+    pub(crate) origins: BTreeSet<BrokerIndex>,
+}
+
+impl InboxScope {
+    /// Returns the scope of the broker `own`. `edges` are those of the tenant, with their ends.
+    pub(crate) fn new(
+        section: &Section,
+        brokers: &Brokers,
+        own: BrokerIndex,
+        edges: &[(&Label, [BrokerIndex; 2])],
+    ) -> Self {
+        let mut scope = Self::default();
+        let Some(own_name) = brokers.name(own) else { return scope };
+        let site_regions: BTreeSet<&Label> = section.distant_sites().map(|(_, region)| region).collect();
+        let confines_sites = section.confines_sites();
+        let metered_leaves = metered_leaves(section, edges);
+        let is_home = |name: &NodeId| section.streams.as_ref().is_some_and(|terms| terms.home.contains(name));
+        let is_confined = |name: &NodeId| confines_sites && site_regions.contains(name.region());
+        let is_thin = |broker: BrokerIndex, name: &NodeId| {
+            site_regions.contains(name.region()) || (metered_leaves.contains(&broker) && !is_home(name))
+        };
+
+        scope.is_thin = is_thin(own, own_name);
+        for other in edges.iter().flat_map(|(_, ends)| *ends).filter(|end| *end != own) {
+            let Some(name) = brokers.name(other) else { continue };
+            let is_same_region = name.region() == own_name.region();
+            if is_same_region || (!is_thin(other, name) && !is_confined(own_name)) {
+                scope.readers.insert(other);
+            }
+            if is_same_region || (!scope.is_thin && !is_confined(name)) {
+                scope.origins.insert(other);
+            }
+        }
+        scope
+    }
+}
+
+/// Returns the brokers that have only metered edges. The centre of a star of such edges is not among them: it has more
+/// neighbours than one of its neighbours has.
+fn metered_leaves(section: &Section, edges: &[(&Label, [BrokerIndex; 2])]) -> BTreeSet<BrokerIndex> {
+    let metered: BTreeSet<&str> = section.metered_edges().collect();
+    let mut neighbours: BTreeMap<BrokerIndex, BTreeSet<BrokerIndex>> = BTreeMap::new();
+    for &(_, [a, b]) in edges {
+        neighbours.entry(a).or_default().insert(b);
+        neighbours.entry(b).or_default().insert(a);
+    }
+    let degree = |broker: BrokerIndex| neighbours.get(&broker).map_or(0, BTreeSet::len);
+
+    let mut leaves: BTreeSet<BrokerIndex> = neighbours.keys().copied().collect();
+    for &(name, [a, b]) in edges {
+        for (end, peer) in [(a, b), (b, a)] {
+            if !metered.contains(name.as_str()) || degree(end) > degree(peer) {
+                leaves.remove(&end);
+            }
+        }
+    }
+    leaves
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::bundle::{Home, Site, StreamTerms};
+    use crate::fixtures::{node, section};
+    use crate::name::SiteName;
+
+    const NAMES: [&str; 5] = ["hq/a", "north/b", "plant/c", "plant/d", "ship/e"];
+
+    /// Returns the readers and the origins of a broker in a star around `hq/a`. `plant/c` is a site.
+    fn scope(own: &str, metered: &[&str], confines: bool) -> [String; 2] {
+        let brokers = Brokers::new(NAMES.map(node), &node(own));
+        let labels = ["b", "c", "d", "e"].map(|name| Label::parse(name).unwrap());
+        let edges: Vec<_> = labels.iter().zip(1..).map(|(name, end)| (name, [0, end].map(BrokerIndex))).collect();
+        let mut section = section("acme", &[]);
+        section.set_streams(Some(StreamTerms::new(Home::parse_cell("hq/a,hq/x").unwrap())));
+        section.set_sites(vec![Site::new(SiteName::parse("plant").unwrap(), node("plant/c"))]);
+        section.set_metered_edges(&labels.iter().filter(|name| metered.contains(&name.as_str())).collect());
+        if confines {
+            section.confine_sites();
+        }
+        let scope = InboxScope::new(&section, &brokers, brokers.own().unwrap(), &edges);
+        let letter = |broker: &BrokerIndex| brokers.name(*broker).unwrap().agent().to_string();
+        [scope.readers, scope.origins].map(|set| set.iter().map(letter).collect())
+    }
+
+    #[test]
+    fn only_full_brokers_and_the_own_region_get_an_inbox() {
+        assert_eq!(scope("hq/a", &[], false), ["be", "bcde"]);
+        assert_eq!(scope("hq/a", &["e"], false), ["b", "bcde"]);
+        assert_eq!(scope("hq/a", &["b", "c", "d", "e"], false), ["", "bcde"]);
+        assert_eq!(scope("plant/c", &["e"], false), ["abd", "d"]);
+        assert_eq!(scope("ship/e", &["e"], false), ["ab", ""]);
+    }
+
+    #[test]
+    fn no_inbox_crosses_the_border_of_a_confined_region() {
+        assert_eq!(scope("hq/a", &[], true), ["be", "be"]);
+        assert_eq!(scope("plant/d", &[], true), ["c", "c"]);
+    }
+
+    #[test]
+    fn an_inbox_has_a_literal_second_token() {
+        for text in ["_INBOX.a", "_INBOX.a.*", "_INBOX.a.>", "_INBOX.*a"] {
+            assert!(is_inbox(text), "{text}");
+        }
+        for text in ["_INBOX", "_INBOX.>", "_INBOX.*", "_INBOX.*.a", "_INBOXES.a", "a._INBOX.b", "_INBOX.$grant.>"] {
+            assert!(!is_inbox(text), "{text}");
+        }
+    }
+}
