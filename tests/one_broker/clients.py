@@ -98,10 +98,16 @@ class Clients(contextlib.AsyncExitStack):
         return default if self.is_one_broker else ports[connection.connected_url.port].region
 
 
+async def flush(connection):
+    """Waits until the broker has all earlier commands. In nats-py, the PING of one flush overtakes those in its buffer."""
+    for _ in range(2):
+        await connection.flush(PATIENCE_SECONDS)
+
+
 async def listen(connection, subject, queue=""):
     inbox = Inbox()
     await connection.subscribe(subject, queue, cb=inbox.take)
-    await connection.flush(PATIENCE_SECONDS)
+    await flush(connection)
     return inbox
 
 

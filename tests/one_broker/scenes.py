@@ -10,7 +10,7 @@ import contextlib
 import nats.errors
 from support.polling import PATIENCE_SECONDS, until
 
-from one_broker.clients import Inbox, listen, serve
+from one_broker.clients import Inbox, flush, listen, serve
 
 ROUNDS = 20
 JOBS = 120
@@ -177,7 +177,7 @@ async def restart(clients, layout, chance, name, place):
     headers = {"Glocal-Class": chance.choice(["ctrl", "bulk"])}
     for number in range(BACKLOG):
         await moved.publish(f"{name}.backlog", (b"%d" % number).ljust(BACKLOG_MESSAGE_BYTES), headers=headers)
-    await moved.flush(PATIENCE_SECONDS)
+    await flush(moved)
     await clients.restart(place)
     await backlog.wait(BACKLOG)
 

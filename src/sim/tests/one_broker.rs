@@ -77,7 +77,9 @@ fn bytes_of_site(confines_sites: bool, callers: usize) -> u64 {
         assert!(apps.next(caller, &request.reply).unwrap().is_some());
     }
     apps.settle().unwrap();
-    callers.into_iter().for_each(|caller| apps.close(caller));
+    for caller in callers {
+        apps.close(caller);
+    }
     apps.settle().unwrap();
     apps.bytes_written(1)
 }
