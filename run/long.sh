@@ -91,7 +91,9 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              all unit tests with the full number of random cases
   rates      over simulated links of 64 kbit/s to 1 Gbit/s, no message crosses an edge twice, each tenant gets its share, goodput
              recovers, and local traffic is not delayed; and in trees with shared lines, weights of any size and outages, each
-             tenant gets its weighted max-min share; for 2,000 seeds each (50 min)
+             tenant gets its weighted max-min share; loss and flapping move routes without a loss or a loop; for 2,000 seeds each
+  routes     in a diamond of real brokers, routes leave a lossy or flapping link in time, and ten minutes of floods or slight loss move
+             none (run/tests/routes_test.sh --long; 12 min)
   applications
              applications observe the same on a random mesh as at one broker, for 2,000 seeds of the simulator and 20 with real
              brokers (run/tests/one_broker_test.sh)
@@ -126,7 +128,7 @@ END
 }
 
 PARTS=(release clients upgrade failover links tiers star cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
-    migrate timing modes tunnels matrix interference models rates applications http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
+    migrate timing modes tunnels matrix interference models rates routes applications http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -469,6 +471,9 @@ part_models() {
 
 # shellcheck disable=SC2329
 part_rates() { GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib slow_paths -- --nocapture; }
+
+# shellcheck disable=SC2329
+part_routes() { prepare routes_test.sh && MESH_BIN=$MESH_BIN run/tests/routes_test.sh --long; }
 
 # shellcheck disable=SC2329
 part_applications() {

@@ -241,6 +241,11 @@ constraints() {
     put jobs 1 3
     check 'it becomes a dead letter' exits_with 1 'forwarded 2 messages, 1 dead letter' forward_all jobs
     check 'and is not deleted' same "$(on lone stream get jobs --raw)" 2
+
+    must 'a trigger discards one row' sql "CREATE FUNCTION discard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER discard BEFORE INSERT ON glocal_messages FOR EACH ROW WHEN (NEW.payload = '1003') EXECUTE FUNCTION discard()"
+    put picky 1002 1004
+    check 'it is no duplicate' exits_with 1 'message 1003 is left out.*trigger' forward_all picky
 }
 
 partitions() {

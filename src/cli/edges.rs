@@ -42,10 +42,23 @@ pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
 /// Shows the edges of a broker, and what waits or was lost there.
 fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, lines, .. }: &Edges) -> anyhow::Result<()> {
     let rows: Vec<_> = edges.iter().map(edge_row).collect();
-    let header =
-        ["EDGE", "PEER", "MODE", "STATE", "SINCE s", "RTT ms", "COST", "CROSSES", "QUEUED B", "REFUSED", "TRANSPORT"];
+    let header = [
+        "EDGE",
+        "PEER",
+        "MODE",
+        "STATE",
+        "SINCE s",
+        "RTT ms",
+        "COST",
+        "CROSSES",
+        "QUEUED B",
+        "REFUSED",
+        "TRANSPORT",
+        "LOSS %",
+    ];
     out.table(&header, &rows)?;
     print_lines(out, edges.iter().flat_map(remarks))?;
+    print_lines(out, edges.iter().filter_map(cost_line))?;
     print_lines(out, unreachable.iter().map(unreachable_line))?;
     print_lines(out, edges.iter().filter_map(traffic_line))?;
     print_lines(out, disabled.iter().map(disabled_line))?;
@@ -80,6 +93,7 @@ fn edge_row(edge: &Edge) -> Vec<String> {
         edge.queued_bytes.to_string(),
         bridge.refused.to_string(),
         status::transport(bridge),
+        optional(edge.cost_parts.map(|parts| parts.loss_percent())),
     ]
 }
 
@@ -94,9 +108,20 @@ fn remarks(Edge { bridge: Bridge { name, detail, .. }, tenants, .. }: &Edge) -> 
     lines
 }
 
+/// Explains a cost that is more than its hop and its distance.
+fn cost_line(edge: &Edge) -> Option<String> {
+    let parts = edge.cost_parts?;
+    if parts.named().iter().all(|(name, addition)| *name == "distance" || *addition == 0) {
+        return None;
+    }
+    let penalty =
+        parts.penalty_left_s.map(|left_s| format!("; the penalty ends in {left_s} s without a further fault"));
+    Some(format!("{}: costs {parts}{}", edge.bridge.name, penalty.unwrap_or_default()))
+}
+
 fn traffic_line(edge: &Edge) -> Option<String> {
     let Edge { rate_bits_per_s, tenant_rate_bits_per_s, metric, .. } = *edge;
-    let traffic = EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric };
+    let traffic = EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained: false };
     // A broker of 0.9.0 reports its metric, but not its rates.
     let is_limited = rate_bits_per_s.is_some() || tenant_rate_bits_per_s.is_some();
     is_limited.then(|| format!("{}: {traffic}", edge.bridge.name))

@@ -371,6 +371,9 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         if node.line.least_bits_per_s().is_some() {
             out.line(&format!("         its edges share a line: {}", node.line))?;
         }
+        if node.is_drained {
+            out.line("         is drained: routes pass through it only if they have no other path")?;
+        }
         if let Some(tenants) = splits.get(&node.id) {
             out.line(&format!("         its loss splits {}; an edge around it prevents this", join(tenants.iter())))?;
         }

@@ -244,8 +244,16 @@ pub fn main(version: &'static str) -> ExitCode {
         Err(error) => {
             // clap returns help and version as errors, but they are successes.
             let code = if error.use_stderr() { 2 } else { 0 };
-            // A closed standard output is not an error.
-            let _ = error.print();
+            let priority = glocal_node::ops::telemetry::journal::prefix(tracing::Level::ERROR);
+            if error.use_stderr() && !priority.is_empty() {
+                let text = error.render().to_string();
+                text.lines()
+                    .filter(|line| !line.is_empty())
+                    .for_each(|line| output::note(&format!("{priority}{line}")));
+            } else {
+                // A closed standard output is not an error.
+                let _ = error.print();
+            }
             return ExitCode::from(code);
         }
     };

@@ -243,6 +243,9 @@ fn show(out: &mut Out, name: &Holder, result: &anyhow::Result<Renewal>, json: bo
         out.json(&json!({key: holder, "result": state, "expires": expires, "due": due, "error": error}))?;
     } else if let Some(error) = error {
         complain("error", &format!("{name}: {error}"));
+        if let Some(hint) = result.as_ref().err().and_then(super::failure::hint_of) {
+            complain("hint", hint);
+        }
     } else if let Some(chain) = chain {
         out.line(&format!(
             "{name}: {state}; valid until {}, next renewal from {}",

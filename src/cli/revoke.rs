@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_controller::directory::{Changed, reports, tokens};
 use glocal_controller::names::Holder;
-use glocal_core::access::bundle::{Bundle, Revocation};
+use glocal_core::access::bundle::{Bundle, Revocation, Section};
 use glocal_core::access::identity::LeafName;
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::mesh::reachability::{Graph, brokers_of, lost_paths};
@@ -433,12 +433,15 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
         let new = section.lacking(&listed).count();
         let count = listed.len();
+        let holds = glocal_fabric::crl::holds(&crl);
+        let dropped = dropped_from_crl(section, &listed);
         let revocations = Revocations { of_agents: [(tenant.clone(), listed)].into(), ..Revocations::default() };
         let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
         drop(turn);
         let spread = control.spread(&changed)?;
         let open = spread.lacking(&changed.plan, Some(&tenant));
         let mut done = vec![format!("the CRL lists {}, {new} of them new", counted(count, "certificate"))];
+        done.extend(holds_are_permanent(holds, dropped));
         done.push(schedules_stay(&tenant));
         done.extend(still_connects("each client in the CRL", &open));
         let revoked_brokers = spread.revoked(&changed.plan, &tenant);
@@ -446,10 +449,31 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let details = json!({
             "listed": count,
             "new": new,
+            "on_hold": holds.imposed,
             "still_connects_at": open,
             "revoked_brokers": revoked_brokers,
             "schedules_stay_in": tenant.as_str(),
         });
         spread.print(&changed, &done, details, json)
     })
+}
+
+/// Returns the number of certificates of the tenant's own CAs that are revoked here, but that this CRL does not list.
+fn dropped_from_crl(section: &Section, listed: &[Revocation]) -> usize {
+    let own_cas: Vec<_> = glocal_pki::Roots::own_cas(section).iter().flat_map(glocal_pki::Roots::keys).collect();
+    let listed: std::collections::HashSet<_> = listed.iter().collect();
+    let is_of_own_ca = |one: &&Revocation| matches!(one, Revocation::Serial { issuer, .. } if own_cas.contains(issuer));
+    section.revocations.iter().filter(is_of_own_ca).filter(|one| !listed.contains(one)).count()
+}
+
+/// Returns a line if the CRL imposes or lifts holds. A complete CRL lifts a hold by leaving its entry out.
+fn holds_are_permanent(holds: glocal_fabric::crl::Holds, dropped: usize) -> Option<String> {
+    let fact = if holds.imposed > 0 {
+        format!("the CRL has {} on hold", counted(holds.imposed, "certificate"))
+    } else if holds.lifted + dropped > 0 {
+        format!("the CRL does not list {} revoked before", counted(holds.lifted.max(dropped), "certificate"))
+    } else {
+        return None;
+    };
+    Some(format!("{fact}. A hold is permanent here, so a client whose hold is lifted needs a new certificate"))
 }

@@ -16,7 +16,8 @@ Examples:
   glocal routes --state-dir state --json | jq '.edges[] | select(.cost == null) | .name'
 
 Every tenant has routes of its own, over the edges that are up and allow it. So it has no route to
-brokers outside its part of the fabric.
+brokers outside its part of the fabric. A route is the path with the least sum of costs. Only the
+ends of an edge know its loss and the parts of its cost.
 
 Exit codes: 0 the broker responded, 1 it did not, 2 wrong usage.";
 
@@ -29,7 +30,7 @@ pub(crate) fn run(args: status::Args) -> anyhow::Result<ExitCode> {
 fn show(out: &mut Out, Routes { node, edges, tenants }: &Routes) -> anyhow::Result<()> {
     print_lines(out, [format!("edges of the fabric as {node} sees them")])?;
     let edges: Vec<_> = edges.iter().map(edge_row).collect();
-    out.table(&["EDGE", "FROM", "TO", "STATE", "COST"], &edges)?;
+    out.table(&["EDGE", "FROM", "TO", "STATE", "COST", "LOSS %", "PARTS OF THE COST"], &edges)?;
     out.line("")?;
     let routes: Vec<_> = tenants.iter().flat_map(route_rows).collect();
     out.table(&["TENANT", "TO", "OVER", "COST"], &routes)?;
@@ -41,9 +42,11 @@ fn show(out: &mut Out, Routes { node, edges, tenants }: &Routes) -> anyhow::Resu
     Ok(())
 }
 
-fn edge_row(KnownEdge { name, ends: [from, to], cost }: &KnownEdge) -> Vec<String> {
+fn edge_row(KnownEdge { name, ends: [from, to], cost, cost_parts }: &KnownEdge) -> Vec<String> {
     let state = if cost.is_some() { "up" } else { "down" };
-    vec![name.clone(), from.clone(), to.clone(), state.to_owned(), optional(*cost)]
+    let parts = cost_parts.filter(|_| cost.is_some());
+    let loss = optional(parts.map(|parts| parts.loss_percent()));
+    vec![name.clone(), from.clone(), to.clone(), state.to_owned(), optional(*cost), loss, optional(parts)]
 }
 
 fn route_rows(TenantRoutes { tenant, brokers, .. }: &TenantRoutes) -> Vec<Vec<String>> {

@@ -137,7 +137,7 @@ pub(crate) fn next_hop(edge: Option<&str>) -> String {
 }
 
 /// Returns the cell for a number that may be unknown.
-pub(crate) fn optional(number: Option<u32>) -> String {
+pub(crate) fn optional(number: Option<impl ToString>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }
 
@@ -162,6 +162,9 @@ fn show(out: &mut Out, status: &Status, problems: &problems::List, lists_all: bo
     } else {
         print_lines(out, overview(status))?;
         print_lines(out, problems.lines(lists_all))?;
+    }
+    if status.drain.as_ref().is_some_and(|drain| drain.may_stop) {
+        out.line("drained: no route passes through this broker, so it may stop")?;
     }
     let awaited: Vec<_> = status.bundle.awaited.iter().map(awaited_row).collect();
     further_table(out, &["NEW RULES OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;

@@ -112,7 +112,7 @@ impl Control {
         let brokers = Arc::new(Brokers::new(head.nodes.iter().map(|n| n.node.clone()), own));
         let mut topology = Topology::new(head, brokers.own()?, incarnation, brokers, crypto);
         for edge in &edges {
-            topology.add_own(edge.key(), edge.name(), edge.metric());
+            topology.add_own(edge.key(), edge.name(), edge.stated_cost());
         }
         let mut interest = Interests::default();
         interest.begin_incarnation(incarnation);

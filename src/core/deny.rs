@@ -82,7 +82,7 @@ catalogue! {
     /// The tenant of this lane is not allowed on this edge.
     EdgeTenant = "edge-tenant", "tenant not allowed on this edge";
     /// The tenant is not in the signed bundle, or its rules are out of date.
-    UnknownTenant = "unknown-tenant", "tenant is not in the fabric";
+    UnknownTenant = "unknown-tenant", "tenant is not in the fabric, or this broker does not serve it";
     /// The tenant is sealed, and this broker is not one of its members. Connect to a broker in the tenant's `sealed_at`.
     SealedElsewhere = "sealed-elsewhere", "tenant is sealed, and this broker only relays it";
     /// The tenant is sealed, and the bundle has no copy of its key for this broker's certificate. A controller adds one within

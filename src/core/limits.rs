@@ -399,6 +399,8 @@ pub const KEEP_ALIVE_MS: u64 = 200;
 pub const MISSED_MS_MAX: u64 = 5_000;
 /// Greatest cost of one edge: the sum over any path stays far from overflow.
 pub const LINK_COST_MAX: u32 = 1_000_000;
+/// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a path for outages.
+pub const DRAIN_METRIC: u32 = 100_000;
 /// Round-trip time that costs as much as one more hop, in microseconds. The processing time of brokers and the jitter of a loaded
 /// machine must not move routes between links of one site.
 pub const LINK_COST_MICROS: u64 = 5_000;

@@ -12,6 +12,7 @@ use glocal_core::control::{Control, Outgoing, RecordError};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
+use glocal_core::mesh::cost::PathReport;
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -128,12 +129,17 @@ pub enum Command {
         /// Message.
         message: LinkMessage,
     },
-    /// The round-trip time of an edge was measured.
-    Rtt {
+    /// The round trip and the loss of an edge were measured.
+    Measured {
         /// Edge.
         edge: EdgeKey,
-        /// Round-trip time in microseconds.
-        micros: u64,
+        /// Measurements.
+        report: PathReport,
+    },
+    /// The network has broken the bridge of an edge. [`Self::EdgeDown`] follows.
+    Broken {
+        /// Edge.
+        edge: EdgeKey,
     },
     /// The peer of a bridge that is up has fallen silent, or answers again.
     Silence {
@@ -352,7 +358,8 @@ impl Driver {
                 }
             }
             Command::Transport { edge, is_tunnelled } => self.control.topology_mut().set_tunnelled(edge, is_tunnelled),
-            Command::Rtt { edge, micros } => self.control.topology_mut().measured(edge, micros),
+            Command::Measured { edge, report } => self.control.topology_mut().measured(edge, report),
+            Command::Broken { edge } => self.control.topology_mut().note_failure(edge),
             Command::Silence { edge, is_silent } => self.set_silent(edge, is_silent),
             Command::Change(change) => self.change(change),
             Command::PublishFrom { session, tenant } => {
@@ -411,10 +418,13 @@ impl Driver {
             self.shed_at = now.plus_millis(SHED_MS);
             let tenants = self.shared.tenants();
             for link in self.shared.links().iter() {
-                link.inbox().with(|lanes| {
+                let is_queueing = link.inbox().with(|lanes| {
                     lanes.shed(&tenants);
-                    lanes.sample_queue(now);
+                    lanes.sample_queue(now)
                 });
+                if is_queueing {
+                    self.control.topology_mut().note_saturation(link.edge().key());
+                }
             }
             self.shared.lines.sample(now);
         }

@@ -31,7 +31,7 @@ use crate::plan::{Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::stores::Stores;
 
 /// Epoch of the first bundle key.
-pub const EPOCH: u64 = 1;
+pub const EPOCH: u64 = Head::FIRST_EPOCH;
 
 /// Reason to refuse a bundle file, or error of signing one.
 #[derive(Debug, thiserror::Error)]

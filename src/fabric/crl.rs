@@ -66,6 +66,30 @@ pub fn revocations(section: &Section, crl: &[u8]) -> Result<Vec<Revocation>, Crl
     Ok(revoked.into_iter().map(|(issuer, serial)| Revocation::Serial { issuer, serial }).collect())
 }
 
+/// Returns the number of entries that put a certificate on hold, and of those that lift a hold. [`revocations`] must have verified
+/// the file.
+#[must_use]
+pub fn holds(crl: &[u8]) -> Holds {
+    let mut holds = Holds::default();
+    for der in lists(crl).unwrap_or_default() {
+        let Ok(list) = parse(&der) else { continue };
+        for (_, reason) in list.iter_revoked_certificates().filter_map(RevokedCertificate::reason_code) {
+            holds.imposed += usize::from(reason == ReasonCode::CertificateHold);
+            holds.lifted += usize::from(reason == ReasonCode::RemoveFromCRL);
+        }
+    }
+    holds
+}
+
+/// Numbers of the entries of a CRL that are about holds. A fabric cannot take a revocation back, so a hold is permanent in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Holds {
+    /// Certificates on hold.
+    pub imposed: usize,
+    /// Certificates whose hold has ended.
+    pub lifted: usize,
+}
+
 /// Returns the lists of a file, in DER.
 fn lists(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'_>>, CrlError> {
     if parse(file).is_ok() {

@@ -156,6 +156,8 @@ pub struct NodePlan {
     pub grace_period_s: Option<u32>,
     /// Rates of the line that its edges share.
     pub line: LineRate,
+    /// True if routes should avoid it, so that it can be stopped.
+    pub is_drained: bool,
     /// Tenants of its region that it serves; `None` for all. It also serves those on its edges.
     pub tenants: Option<BTreeSet<TenantId>>,
     /// Keys of its configuration that name the database of its cell, and the master key of its streams.

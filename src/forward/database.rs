@@ -228,12 +228,17 @@ impl<'f> Writer<'f> {
     }
 
     /// Finishes the first messages of the queue.
-    async fn acknowledge(&self, rows: usize, Inserted { added, newest_ns }: Inserted) {
+    async fn acknowledge(&self, rows: usize, Inserted { mut added, discarded, newest_ns }: Inserted) {
         self.queue.undecided.borrow_mut().record_write(added > 0, Instant::now());
         self.newest_ns.set(self.newest_ns.get().max(newest_ns));
-        for (position, entry) in (0..rows as u64).zip(std::iter::from_fn(|| self.queue.remove(0))) {
-            self.log.forwarded(position >= added);
+        for (position, entry) in (0..rows).zip(std::iter::from_fn(|| self.queue.remove(0))) {
             self.queue.decide(&entry.lease);
+            if discarded.contains(&position) {
+                entry.lease.give_up("a trigger or a rule of the table has discarded its row", self.log).await;
+                continue;
+            }
+            self.log.forwarded(added == 0);
+            added = added.saturating_sub(1);
             entry.lease.finish().await;
         }
         self.end_wait();

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use glocal_client::{Class, Client, Publish};
-use glocal_core::jetstream::forward::{NO_NOTE, NOTE_HEADER, NOTE_LIFE_MS, Note};
+use glocal_core::jetstream::forward::{Cause, NO_NOTE, NOTE_HEADER, NOTE_LIFE_MS, Note};
 use tokio::time::{sleep, timeout};
 
 use crate::consumer::{Wanted, is_tracked, streams_at};
@@ -25,12 +25,31 @@ pub(crate) struct Notes<'f> {
     stream: String,
     consumer: String,
     sent: Cell<Option<Note>>,
+    /// True while the store refuses to deliver.
+    is_unreadable: Cell<bool>,
 }
 
 impl<'f> Notes<'f> {
     pub(crate) fn new(from: &'f End<'f>, wanted: &Wanted, log: &'f Log<'f>) -> Self {
         let Wanted { site, stream, name, .. } = wanted;
-        Self { from, log, site: site.clone(), stream: stream.clone(), consumer: name.clone(), sent: Cell::new(None) }
+        Self {
+            from,
+            log,
+            site: site.clone(),
+            stream: stream.clone(),
+            consumer: name.clone(),
+            sent: Cell::new(None),
+            is_unreadable: Cell::new(false),
+        }
+    }
+
+    /// Notes whether the store refuses to deliver. Returns true if that is news.
+    pub(crate) fn set_unreadable(&self, is_unreadable: bool) -> bool {
+        self.is_unreadable.replace(is_unreadable) != is_unreadable
+    }
+
+    fn note(&self) -> Option<Note> {
+        self.log.note().or_else(|| self.is_unreadable.get().then(|| Cause::Unreadable.into()))
     }
 
     /// Sends each change, and repeats the note while the forward waits. A healthy forward sends nothing.
@@ -44,7 +63,7 @@ impl<'f> Notes<'f> {
 
     /// Repeats or withdraws the note, if there is or was one.
     pub(crate) async fn refresh(&self) {
-        if self.log.note().is_none() && self.sent.get().is_none() {
+        if self.note().is_none() && self.sent.get().is_none() {
             return;
         }
         let Some(client) = self.from.connected() else { return };
@@ -61,7 +80,7 @@ impl<'f> Notes<'f> {
         let Ok(streams) = streams_at(client, self.site.as_deref()) else { return };
         let subject = streams.api_subject(&format!("CONSUMER.MSG.NEXT.{}.{}", self.stream, self.consumer));
         let mut publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, "") };
-        let note = self.log.note();
+        let note = self.note();
         let value = note.map_or_else(|| NO_NOTE.to_owned(), |note| note.to_string());
         // The value has only letters, digits and spaces, so adding it cannot fail.
         let _ = publish.headers.add(NOTE_HEADER, &value);

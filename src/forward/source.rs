@@ -143,7 +143,12 @@ impl<'f> Source<'f> {
                 Err(Trouble::Lasting(error)) => return Err(error),
                 // The next attempt to connect tells why a connection has ended.
                 Err(Trouble::Passing(_)) if !client.is_connected() => {}
-                Err(Trouble::Passing(error)) => self.waits(&cause(self.log.host, &client, error)),
+                Err(Trouble::Passing(error)) => {
+                    if self.notes.set_unreadable(is_refusal(&error)) {
+                        self.notes.refresh().await;
+                    }
+                    self.waits(&cause(self.log.host, &client, error));
+                }
                 Err(Trouble::Held(error)) => self.waits(&error),
             }
             self.pauses.pause().await;
@@ -265,6 +270,9 @@ impl<'f> Source<'f> {
             }
             self.tell_losses(run.shows_losses);
             self.notice.ends();
+            if self.notes.set_unreadable(false) {
+                self.notes.send(client).await;
+            }
             self.pauses.reset();
             match run.repeats.after_pull() {
                 Step::Pull => {}
@@ -408,6 +416,11 @@ impl Run {
             }
         }
     }
+}
+
+/// Returns true if the store has refused a request for lack of a permission.
+fn is_refusal(error: &StreamError) -> bool {
+    matches!(error, StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. })
 }
 
 /// Returns the cause of a wait, with the next step.

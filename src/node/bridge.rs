@@ -350,7 +350,12 @@ async fn serve_bridge(
             ended
         }
     };
-    context.control.apply(vec![Command::EdgeDown { edge }]).await;
+    let mut commands = Vec::new();
+    if ended.is_silence() || candidate.carrier.has_broken(&ended) {
+        commands.push(Command::Broken { edge });
+    }
+    commands.push(Command::EdgeDown { edge });
+    context.control.apply(commands).await;
     ended
 }
 

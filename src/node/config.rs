@@ -31,6 +31,7 @@ use glocal_core::access::naming::NamingMode;
 use glocal_core::access::sink::Sink;
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::listener::{Listener, Ports};
+use glocal_core::mesh::cost::StatedCost;
 use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
 use glocal_core::quota::rate::RateBounds;
@@ -264,6 +265,8 @@ pub struct EdgeConfig {
     pub tunnels: Vec<HostPort>,
     /// `tenants`: narrows the tenants that the bundle allows on this edge.
     pub tenants: TenantSet,
+    /// Ids in `tenants` that this broker's bundle lacks; empty until the node has read a bundle.
+    pub unknown_tenants: Vec<TenantId>,
     /// `mode`.
     pub mode: EdgeMode,
     /// `rate`: limit for this node's data on the edge, in bits per second.
@@ -272,6 +275,8 @@ pub struct EdgeConfig {
     pub tenant_rate_bits_per_second: Option<u64>,
     /// `metric`: added to the measured cost of the edge.
     pub metric: u32,
+    /// True if the plan drains this broker.
+    pub is_drained: bool,
     /// Rates and lines of both ends; empty until the node has read a bundle.
     pub path: StatedPath,
     /// True if the plan says that the edge does not use the lines of its ends.
@@ -298,6 +303,12 @@ pub struct TenantCertificate {
 }
 
 impl EdgeConfig {
+    /// Returns the additions to the edge's cost.
+    #[must_use]
+    pub fn stated_cost(&self) -> StatedCost {
+        StatedCost { metric: self.metric, bits_per_s: self.path.least_bits_per_s(), is_drained: self.is_drained }
+    }
+
     /// Returns true if each tenant has a connection of its own, and no stated rate makes them take turns.
     #[must_use]
     pub fn ignores_weights(&self) -> bool {

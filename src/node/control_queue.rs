@@ -17,6 +17,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 /// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at most one.
 const CONTROL_QUEUE_MAX: usize = 4_096;
 
+use crate::edges::cost::CostParts;
+
 /// Snapshot of the control task's state.
 #[derive(Clone, Debug, Default)]
 pub struct Inspection {
@@ -39,6 +41,9 @@ pub struct KnownEdge {
     pub ends: [String; 2],
     /// Cost of the edge; `null` if it is not up.
     pub cost: Option<u32>,
+    /// Explanation of the cost; only for the broker's own edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost_parts: Option<CostParts>,
 }
 
 /// Commands that are applied in order. The answer is sent when all have taken effect.

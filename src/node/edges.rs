@@ -2,6 +2,7 @@
 //! write it. Reloads, reports and the controller use it, too.
 
 pub mod attach;
+pub mod cost;
 pub mod dial_requests;
 pub mod duplicates;
 pub mod later_incarnation;

@@ -307,7 +307,7 @@ impl Held {
 /// Applies the configuration of an edge to its existing link. `known` is the previous configuration.
 fn update_link(context: &Context, link: &Link, known: Option<&EdgeConfig>, edge: &EdgeConfig) {
     link.edge().retire(false);
-    link.edge().set_metric(edge.metric);
+    link.edge().set_stated_cost(edge.stated_cost());
     let is_dedicated = edge.mode == EdgeMode::Dedicated;
     if link.edge().is_dedicated() != is_dedicated {
         // The next bridge uses the new mode.

@@ -314,7 +314,7 @@ fn assemble(
 
 pub(crate) fn link(edge: &EdgeConfig, key: EdgeKey, tenants: &Tenants, clock: Clock) -> Arc<Link> {
     let handle = Arc::new(Edge::new(key, edge.name.clone(), edge.peer.clone()));
-    handle.set_metric(edge.metric);
+    handle.set_stated_cost(edge.stated_cost());
     handle.set_dedicated(edge.mode == EdgeMode::Dedicated);
     let link = Link::new(handle, HdwrrConfig::default());
     shape(&link, edge, clock);

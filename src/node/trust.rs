@@ -121,7 +121,7 @@ fn anonymous_obstacle(reason: Deny, is_superuser: bool) -> String {
     let cause = match reason {
         Deny::Role if is_superuser => "it is a superuser",
         Deny::Role => "its clients have certificates, and anybody could read and write their messages",
-        Deny::UnknownTenant => reason.template(),
+        Deny::UnknownTenant => "tenant is not in the fabric",
         other => return other.template().to_owned(),
     };
     format!("{cause}; add a [[tenant]] with regions = [] and without ca to the plan, apply it, and name that tenant")

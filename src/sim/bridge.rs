@@ -50,6 +50,10 @@ pub(crate) struct End {
     pub(crate) received: u64,
     /// Time of the next keep-alive.
     pub(crate) keep_alive_at: Time,
+    /// Time of the next report of the round trip.
+    pub(crate) reports_at: Time,
+    /// Bytes that this end has written since the last one.
+    pub(crate) unreported_bytes: u64,
     /// Control frames on their way to this end. An empty frame is a keep-alive.
     pub(crate) control: VecDeque<(Time, Bytes)>,
     /// The other end's `Ready` notice in transit: its time of arrival, and the number of full tenant lists that it announces.
@@ -108,6 +112,8 @@ impl Bridge {
             is_silent: false,
             received: 0,
             keep_alive_at: Time(0),
+            reports_at: Time(0),
+            unreported_bytes: 0,
             control: VecDeque::new(),
             ready: None,
             wrote: tap(),
@@ -147,6 +153,7 @@ impl Bridge {
             }
         }
         self.carried_bytes += bytes;
+        self.pair(side).0.unreported_bytes += bytes;
         Ok(bytes)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::{Fingerprint, KeyId, LeafName, Principal, Role};
 use glocal_core::limits::CONTROL_BYTES_MAX;
+use glocal_core::mesh::cost::StatedCost;
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::topology::LinkMessage;
 use glocal_core::name::{Label, NodeId, TenantId};
@@ -67,7 +68,8 @@ impl Broker {
         let (edges, own) = fabric::edges_of(&head, name);
         for (number, edge) in edges.iter().zip(&own) {
             let planned = plan.edges.get(*number)?;
-            edge.set_metric(*planned.metrics.get(planned.ends.iter().position(|end| *end == node)?)?);
+            let metric = *planned.metrics.get(planned.ends.iter().position(|end| *end == node)?)?;
+            edge.set_stated_cost(StatedCost { bits_per_s: planned.stated_bits_per_s, ..StatedCost::of_metric(metric) });
         }
         let (shared, driver) = fabric::start(&head, name, incarnation, &tenants, own, &plan.lanes())?;
         for link in shared.links().iter() {

@@ -32,6 +32,8 @@ pub(crate) struct PlannedEdge {
     pub(crate) configured: [Tenants; 2],
     /// Metric in each end's configuration, which is added to the cost.
     pub(crate) metrics: [u32; 2],
+    /// Rate that the plan states. It enters only the cost.
+    pub(crate) stated_bits_per_s: Option<u64>,
     /// Minimum delay in one direction, in microseconds.
     pub(crate) delay_micros: u64,
 }
@@ -43,7 +45,7 @@ impl PlannedEdge {
         self.bundle.iter().filter(|t| a.contains(t) && b.contains(t)).copied().collect()
     }
 
-    /// Returns the cost of the edge: one for the hop, plus the larger metric.
+    /// Returns the least cost of the edge: one for the hop, plus the larger metric.
     pub(crate) const fn cost(&self) -> u32 {
         let [a, b] = self.metrics;
         1 + if a > b { a } else { b }
@@ -96,7 +98,15 @@ impl Plan {
                 let mut subset = |percent| (0..tenants.len()).filter(|_| random.chance(percent)).collect::<Tenants>();
                 let bundle = subset(75);
                 let configured = if narrowed { [subset(90), subset(90)] } else { [subset(100), subset(100)] };
-                PlannedEdge { name: format!("e{number}"), ends, bundle, configured, metrics, delay_micros }
+                PlannedEdge {
+                    name: format!("e{number}"),
+                    ends,
+                    bundle,
+                    configured,
+                    metrics,
+                    stated_bits_per_s: None,
+                    delay_micros,
+                }
             })
             .collect();
         let nodes = node_ids(node_count);
@@ -129,6 +139,7 @@ impl Plan {
             bundle: all(),
             configured: [all(), all()],
             metrics: [0; 2],
+            stated_bits_per_s: None,
             delay_micros: 0,
         };
         let last_node = edges.iter().flatten().copied().max().unwrap_or(0);

@@ -7,6 +7,7 @@ use glocal_core::name::Label;
 
 use crate::graph;
 use crate::oracle::{Violation, ensure};
+use crate::plan::PlannedEdge;
 use crate::world::World;
 
 /// Maximum time after the last fault until every broker knows the state of all edges: two comparisons with neighbours, and a
@@ -36,7 +37,7 @@ impl World {
                 let up = bridge.as_ref().is_some_and(|bridge| !bridge.broken);
                 let name = Label::parse(&planned.name).ok()?;
                 let known = states.get(&name).copied().flatten();
-                if known != up.then(|| planned.cost()) {
+                if known != up.then(|| self.true_cost(planned)) {
                     return Some(format!("node {node} holds edge {name} to cost {known:?}, while up is {up}"));
                 }
             }
@@ -53,6 +54,19 @@ impl World {
         None
     }
 
+    /// Returns the cost that an edge must have while it is up. Faults and measurements add to the planned cost, by what the end that
+    /// signs the cost has found.
+    fn true_cost(&self, edge: &PlannedEdge) -> u32 {
+        let signed = self.known_cost(edge.ends[0], edge).filter(|_| self.faulted || self.is_measured);
+        signed.unwrap_or(0).max(edge.cost())
+    }
+
+    /// Returns the cost of an edge as a broker knows it, or `None` if the edge is down.
+    pub(crate) fn known_cost(&self, node: usize, edge: &PlannedEdge) -> Option<u32> {
+        let topology = self.brokers[node].as_ref()?.driver.control().topology();
+        topology.edges().find(|(name, ..)| name.as_str() == edge.name)?.2
+    }
+
     /// Checks the routes of one broker for one tenant: each has the cost of the cheapest path, and its first edge is on such a
     /// path.
     pub(crate) fn check_routes(&self, node: usize, tenant: usize) -> Result<(), Violation> {
@@ -63,7 +77,8 @@ impl World {
         let table = held.table();
         let carrying = || self.plan.edges.iter().filter(|edge| edge.effective().contains(&tenant));
         let nodes = self.plan.nodes.len();
-        let ways = graph::ways(nodes, node, carrying().map(|edge| (edge.ends, edge.cost())));
+        let cost_of = |edge: &PlannedEdge| self.known_cost(node, edge).unwrap_or(edge.cost());
+        let ways = graph::ways(nodes, node, carrying().map(|edge| (edge.ends, cost_of(edge))));
         for (target, cost) in ways.iter().enumerate().filter(|(target, _)| *target != node) {
             let place = format!("node {node}, tenant {tenant}, towards node {target}");
             let hop = table.routes().hop(BrokerIndex(u32::try_from(target).unwrap_or(u32::MAX)));
@@ -77,9 +92,9 @@ impl World {
             let peer = if a == node { b } else { a };
             // Without this broker, so that the rest of the path does not come back.
             let onward = carrying().filter(|edge| !edge.ends.contains(&node));
-            let onward = graph::ways(nodes, peer, onward.map(|edge| (edge.ends, edge.cost())));
+            let onward = graph::ways(nodes, peer, onward.map(|edge| (edge.ends, cost_of(edge))));
             let rest = onward.get(target).copied().flatten();
-            ensure!(rest.map(|rest| rest + edge.cost()) == *cost, "{place}: {hop:?} is not on a cheapest way");
+            ensure!(rest.map(|rest| rest + cost_of(edge)) == *cost, "{place}: {hop:?} is not on a cheapest way");
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod fault;
+mod reports;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +58,10 @@ pub(crate) struct World {
     pub(crate) bridges: Vec<Option<Bridge>>,
     /// For each edge, the bandwidth from its first and from its second end; `None` if it has no limit.
     pub(crate) bandwidths: Vec<[Option<Bandwidth>; 2]>,
+    /// For each edge, the percentage of its packets that are lost, and sent again.
+    pub(crate) loss_percents: Vec<usize>,
+    /// True if bridges report round trips and loss. Otherwise only flapping changes a cost.
+    pub(crate) is_measured: bool,
     /// Lines that the edges of a broker share.
     pub(crate) lines: Lines,
     /// Connected clients.
@@ -105,6 +110,8 @@ impl World {
             incarnations: vec![0; plan.nodes.len()],
             bridges: plan.edges.iter().map(|_| None).collect(),
             bandwidths: vec![[None; 2]; plan.edges.len()],
+            loss_percents: vec![0; plan.edges.len()],
+            is_measured: false,
             lines: Lines::unlimited(plan.nodes.len(), plan.edges.len()),
             clients: BTreeMap::new(),
             counters: Vec::new(),
@@ -423,6 +430,7 @@ impl World {
             }
             self.advance_end(edge, side)?;
             self.watch(edge, side);
+            self.report_path(edge, side);
             self.write(edge, side, hurry)?;
             self.write_control(edge, side);
             if !self.active_faults.is_dark(edge, side) {

@@ -78,6 +78,8 @@ pub const FEATURE_WAKE: u64 = 128;
 pub const FEATURE_WIDE_STREAMS: u64 = 256;
 /// Bit in [`BridgeHello::features`]: the sender reads [`LineRequest`] and [`LineGrant`], and observes the rates of lines.
 pub const FEATURE_LINES: u64 = 512;
+/// Bit in [`BridgeHello::features`]: the sender reads a [`Pong`] on the control stream as a report of the peer's load.
+pub const FEATURE_LOAD: u64 = 1024;
 
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {

@@ -7,13 +7,12 @@ import os
 import random
 import sys
 
-from slow.processes import run_and_exit, run_apart
-from support.directory import DIRECTORY
-from support.polling import PATIENCE_SECONDS
-
 from one_broker import scenes
 from one_broker.clients import Clients
 from one_broker.mesh import Layout, Mesh
+from slow.processes import run_and_exit, run_apart
+from support.directory import DIRECTORY
+from support.polling import PATIENCE_SECONDS
 
 SEEDS_AT_ONCE = 3
 

@@ -5,12 +5,12 @@ import contextlib
 import itertools
 
 import nats
+import nats.errors
 import paho.mqtt.client as paho
+from one_broker.mesh import SOLO
 from support.broker import ignore
 from support.directory import tls_of
 from support.polling import PATIENCE_SECONDS, until
-
-from one_broker.mesh import SOLO
 
 # Time after which a message counts as lost where the manual allows that.
 EXCUSED_SECONDS = 2
@@ -113,19 +113,17 @@ async def listen(connection, subject, queue=""):
 
 async def serve(service, subject, callback, *callers):
     """Starts a service, and waits until these clients reach it, as if it had been running for a while."""
-    probes = set()
-
     async def on_message(message):
         if message.data.startswith(b"probe"):
-            probes.add(message.data)
+            await message.respond(b"")
         else:
             await callback(message)
 
     await service.subscribe(subject, cb=on_message)
-    for number, caller in enumerate(callers):
-
-        async def is_reached(caller=caller, probe=b"probe %d" % number):
-            await caller.publish(subject, probe)
-            return probe in probes
+    for caller in callers:
+        # A probe may arrive as a speculative copy. Only its reply shows that the subscription has gone ahead.
+        async def is_reached(caller=caller):
+            with contextlib.suppress(nats.errors.NoRespondersError, nats.errors.TimeoutError):
+                return await caller.request(subject, b"probe", timeout=2)
 
         await until(f"a client reaches {subject}", is_reached)

@@ -8,9 +8,8 @@ import collections
 import contextlib
 
 import nats.errors
-from support.polling import PATIENCE_SECONDS, until
-
 from one_broker.clients import Inbox, flush, listen, serve
+from support.polling import PATIENCE_SECONDS, until
 
 ROUNDS = 20
 JOBS = 120

@@ -51,7 +51,7 @@ const NEWER_KEYS: [(Release, &[&str]); 6] = [
             "node.grace_period",
         ],
     ),
-    ((0, 11), &["edge.own_line", "node.downlink_rate", "node.uplink_rate"]),
+    ((0, 11), &["edge.own_line", "node.downlink_rate", "node.drain", "node.uplink_rate"]),
 ];
 
 impl Control {

@@ -48,6 +48,7 @@ pub(super) fn join(
     drop(turn);
 
     warnings.extend(block_on(async { Ok(checks::renewal(&enrolled).await) })?);
+    warnings.extend(block_on(async { Ok(checks::session(&way, &root, &enrolled, &key).await) })?);
     if way.brokers.servers.is_empty() {
         warnings.push("no region of this tenant has a broker yet, so commands need --server".to_owned());
     }

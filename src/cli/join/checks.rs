@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
-use glocal_client::dial::{self, Proxy};
+use glocal_client::dial::{self, DialError, Proxy};
+use glocal_client::{Address, Client, ConnectOptions, PemSource, Scheme};
 use glocal_core::name::HostPort;
 use glocal_enroll::Enrolled;
 use glocal_enroll::api::NodeFiles;
@@ -26,6 +27,9 @@ const RESEND: Duration = Duration::from_millis(300);
 const PROBE_HEAD: &[u8] = b"\xc0\x1a\x2a\x3a\x4a\x08glocal-d\x08glocal-s";
 /// Servers ignore smaller datagrams (RFC 9000 section 14.1).
 const PROBE_BYTES: usize = 1_200;
+
+const SITE_PROXY_ADVICE: &str = "A site's enrolment proxy carries no messages, so a client behind it needs a token for the \
+                                 site's own region";
 
 /// Returns a warning if a renewal would fail on this machine.
 pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
@@ -55,11 +59,29 @@ pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<
             complain("note", &format!("the broker at {address} answers only without the proxy, so no_proxy names it"));
             proxy = proxy.except(&address.to_string());
         } else {
-            warnings.push(format!("the broker at {address} is out of reach: {error}"));
+            let is_forbidden = matches!(error, DialError::Forbidden { .. });
+            let advice = if is_forbidden { format!(". {SITE_PROXY_ADVICE}") } else { String::new() };
+            warnings.push(format!("the broker at {address} is out of reach: {error}{advice}"));
         }
     }
     way.proxy = Some(proxy);
     warnings
+}
+
+/// Returns a warning if a client's only broker is its controller, and its proxy carries no session there. A site's enrolment proxy
+/// accepts that target, so only a handshake shows it.
+pub(super) async fn session(way: &Way, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
+    let controller = enrolled.chain.controller()?;
+    let proxy = way.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
+    if way.brokers.servers != [controller.to_string()] {
+        return None;
+    }
+    let address = Address::new(Scheme::Tls, controller.host(), controller.port());
+    let options = ConnectOptions::new(vec![address], PemSource::Text(root.to_owned()))
+        .identity(PemSource::Text(enrolled.chain.to_pem()), PemSource::Text(key.to_owned()))
+        .proxy(proxy);
+    let error = Box::pin(Client::connect(options)).await.err()?;
+    Some(format!("the broker at {controller} is out of reach through the proxy: {error}. {SITE_PROXY_ADVICE}"))
 }
 
 /// Returns a warning for each edge whose peer is out of reach both over UDP and for a tunnel.

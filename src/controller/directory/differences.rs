@@ -89,7 +89,7 @@ fn changed<'t>(
 fn is_in_bundle(title: &str, key: &str) -> bool {
     match title.split(' ').next().unwrap_or_default() {
         "" => ["fabric", "grace_period", "max_payload", "resigner", "superusers", "mqtt"].contains(&key),
-        "node" => ["grace_period", "tenants", "uplink_rate", "downlink_rate"].contains(&key),
+        "node" => ["grace_period", "tenants", "uplink_rate", "downlink_rate", "drain"].contains(&key),
         "edge" => ["tenants", "metered", "rate", "dial_rate", "accept_rate", "tenant_rate", "metric", "own_line"]
             .contains(&key),
         "tenant" => key != "name",

@@ -51,6 +51,7 @@ impl Draft {
         for entry in &newest.head().edges {
             self.recover_edge(entry, newest, &traffic, &mut recovered);
         }
+        self.recover_drains(&signed.edge_traffic(), &traffic);
         self.recover_lines(&signed.lines(), &newest.lines());
         self.recover_grace_periods(signed, newest);
         recovered

@@ -1,5 +1,7 @@
 //! Edits the rates and the metric of an edge in the plan, and the rates of lines.
 
+use std::collections::BTreeSet;
+
 use glocal_core::access::bundle::{StatedLines, TrafficByEnd};
 use glocal_core::name::{Label, NodeId};
 use glocal_core::text::BitRate;
@@ -39,6 +41,19 @@ impl Draft {
         };
         if recovered != planned {
             write(table, recovered);
+        }
+    }
+
+    /// Repeats the changes of the drains from the `signed` bundle to the `newest` one.
+    pub(super) fn recover_drains(&mut self, signed: &TrafficByEnd, newest: &TrafficByEnd) {
+        let [before, after] = [signed, newest].map(|all| {
+            let drained = all.iter().filter(|(_, traffic)| traffic.is_drained);
+            drained.map(|((_, broker), _)| broker.to_string()).collect::<BTreeSet<_>>()
+        });
+        for broker in before.symmetric_difference(&after) {
+            if let Some(table) = self.find("node", "name", broker) {
+                set_or_remove(table, "drain", after.contains(broker).then(|| Value::from(true)));
+            }
         }
     }
 

@@ -133,6 +133,9 @@ pub struct Head {
 }
 
 impl Head {
+    /// Epoch of a fabric that has had no rekey.
+    pub const FIRST_EPOCH: u64 = 1;
+
     /// Returns the middle of the head's validity. From then on the head should be signed again.
     pub const fn half_life(&self) -> UnixTime {
         let issued = self.issued.0;
@@ -170,7 +173,7 @@ impl Head {
     pub const fn empty(fabric: Label, issued: UnixTime, expires: UnixTime) -> Self {
         Self {
             fabric,
-            epoch: 1,
+            epoch: Self::FIRST_EPOCH,
             version: 1,
             roots: Vec::new(),
             nodes: Vec::new(),

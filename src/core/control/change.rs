@@ -162,7 +162,7 @@ impl Control {
             self.mesh.topology.remove_own(key);
         }
         for edge in edges {
-            self.mesh.topology.add_own(edge.key(), edge.name(), edge.metric());
+            self.mesh.topology.add_own(edge.key(), edge.name(), edge.stated_cost());
             self.mesh.edges.entry(edge.key()).or_insert_with(|| EdgeState::new(edge));
         }
         narrowed

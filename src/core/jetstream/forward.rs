@@ -36,6 +36,8 @@ pub enum Cause {
     Table,
     /// The receiver refuses messages, and may accept others.
     Refused,
+    /// The store refuses the forward's own requests, for example for a message whose subject it may not read.
+    Unreadable,
 }
 
 /// Error code of SQL: five digits or capital letters.
@@ -67,7 +69,8 @@ impl fmt::Display for Note {
 }
 
 impl Cause {
-    const ALL: [Self; 5] = [Self::Unreachable, Self::Login, Self::Unwritable, Self::Table, Self::Refused];
+    const ALL: [Self; 6] =
+        [Self::Unreachable, Self::Login, Self::Unwritable, Self::Table, Self::Refused, Self::Unreadable];
 
     const fn code(self) -> &'static str {
         match self {
@@ -76,6 +79,7 @@ impl Cause {
             Self::Unwritable => "unwritable",
             Self::Table => "table",
             Self::Refused => "refused",
+            Self::Unreadable => "unreadable",
         }
     }
 }

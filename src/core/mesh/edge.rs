@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 
+use super::cost::StatedCost;
 use crate::count::{Counter, Drop};
 use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
@@ -108,7 +109,7 @@ pub struct Edge {
     key: EdgeKey,
     name: Label,
     peer: NodeId,
-    metric: AtomicU32,
+    stated_cost: ArcSwap<StatedCost>,
     /// True if each tenant has a connection of its own.
     dedicated: AtomicBool,
     /// A [`Pace`].
@@ -136,7 +137,7 @@ impl Edge {
             key,
             name,
             peer,
-            metric: AtomicU32::new(0),
+            stated_cost: ArcSwap::default(),
             dedicated: AtomicBool::new(false),
             pace: AtomicU8::new(Pace::Fast as u8),
             effective: ArcSwap::from_pointee(TenantSet::default()),
@@ -166,14 +167,14 @@ impl Edge {
         &self.peer
     }
 
-    /// Returns the configured addition to the measured cost.
-    pub fn metric(&self) -> u32 {
-        self.metric.load(Ordering::Relaxed)
+    /// Returns the stated additions to the measured cost.
+    pub fn stated_cost(&self) -> StatedCost {
+        **self.stated_cost.load()
     }
 
-    /// Sets the configured addition to the measured cost. The control half reads it when it takes the edge.
-    pub fn set_metric(&self, metric: u32) {
-        self.metric.store(metric, Ordering::Relaxed);
+    /// Sets the stated additions to the measured cost. The control half reads them when it takes the edge.
+    pub fn set_stated_cost(&self, stated: StatedCost) {
+        self.stated_cost.store(Arc::new(stated));
     }
 
     /// Returns true if this side's configuration gives each tenant its own connection. After a change, the bridge is closed and

@@ -123,9 +123,10 @@ impl Hop {
         self.crosses_metered || self.edge.is_metered()
     }
 
-    /// Returns the round-trip time of the path by its cost, in milliseconds. Metrics raise it, and a new edge lacks its part.
+    /// Returns an upper bound for the round trip of the idle path, in milliseconds. It is the cost, so metrics and penalties can
+    /// make it far too high.
     #[must_use]
-    pub fn round_trip_ms(&self) -> u64 {
+    pub fn round_trip_ms_max(&self) -> u64 {
         u64::from(self.cost.saturating_sub(1)) * LINK_COST_MICROS / 1000
     }
 }

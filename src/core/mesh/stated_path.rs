@@ -73,6 +73,13 @@ impl StatedPath {
         }
     }
 
+    /// Returns the lowest rate that is stated for either direction, in bits per second.
+    #[must_use]
+    pub fn least_bits_per_s(&self) -> Option<u64> {
+        let of_end = |end: StatedEnd| lower(end.rate_bits_per_s, end.line.least_bits_per_s());
+        lower(of_end(self.own), of_end(self.peer))
+    }
+
     /// Returns the rates from this broker and to it, in bits per second, if both are stated.
     fn rates(&self) -> Option<[u64; 2]> {
         let between = |from: StatedEnd, to: StatedEnd| {

@@ -11,11 +11,12 @@
 //! The bundle limits the number of edges, and therefore the memory. This module defines the signed bytes and makes all
 //! decisions. The node does the cryptography, behind [`LinkCrypto`].
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::access::bundle::Head;
 use crate::limits::LINK_COST_MAX;
+use crate::mesh::cost::StatedCost;
 use crate::mesh::edge::{EdgeKey, Pace};
 use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::{BrokerIndex, Brokers};
@@ -27,6 +28,7 @@ pub(crate) mod digest;
 mod home;
 mod incarnation;
 mod inventory;
+mod metric;
 mod notice;
 mod observer;
 mod own;
@@ -39,6 +41,8 @@ pub use certify::{LinkCertifier, rank};
 pub use digest::{BUCKETS, Digest};
 pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
+pub use metric::Load;
+use metric::Quality;
 pub use notice::SilenceNotice;
 pub use observer::Observer;
 use patience::Patience;
@@ -119,6 +123,8 @@ struct OwnEdge {
     place: usize,
     /// Index of this broker's end: 0 for the lesser one.
     end: usize,
+    stated: StatedCost,
+    /// Metric that this end proposes: the stated cost, with the additions for a tunnel and for penalties.
     metric: u32,
     /// True if the current or next bridge is in a tunnel.
     is_tunnelled: bool,
@@ -132,8 +138,7 @@ struct OwnEdge {
     /// First such epoch of the bridge.
     first_epoch: Option<u64>,
     proposed: u64,
-    /// Last round-trip times, in microseconds.
-    rtts: VecDeque<u64>,
+    quality: Quality,
     up: bool,
     /// True while the bridge is up, but the peer does not answer.
     is_silent: bool,
@@ -188,6 +193,8 @@ pub enum NeighbourMessage {
         /// Their hashes.
         hashes: Vec<u64>,
     },
+    /// Load at this side.
+    Load(Load),
     /// Digest of this side's presence records of all tenants that the edge carries.
     Presence {
         /// The digest.
@@ -242,6 +249,8 @@ pub struct Topology {
     reviewed: Time,
     /// Time of the last tick.
     ticked: Time,
+    /// Time until which an edge of this broker counts as congested by its own load.
+    congested_until: Time,
 }
 
 impl Topology {
@@ -276,6 +285,7 @@ impl Topology {
             unix_ms: incarnation,
             reviewed: Time(0),
             ticked: Time(0),
+            congested_until: Time(0),
         }
     }
 
@@ -319,19 +329,21 @@ impl Topology {
 
     /// Adds an edge of this broker, which is down at first. Returns false if the bundle has no such edge with this
     /// broker as an end.
-    pub(crate) fn add_own(&mut self, key: EdgeKey, name: &Label, metric: u32) -> bool {
+    pub(crate) fn add_own(&mut self, key: EdgeKey, name: &Label, stated: StatedCost) -> bool {
         let Some(&place) = self.names.get(name) else { return false };
         let Some(known) = self.edges.get(place) else { return false };
         let Some(end) = known.ends.iter().position(|broker| *broker == self.own) else { return false };
         if let Some(own) = self.own_edges.get_mut(&key) {
-            own.set_metric(metric);
+            own.stated = stated;
+            self.update_metric(key);
             return true;
         }
         let edge = OwnEdge {
             name: name.clone(),
             place,
             end,
-            metric,
+            stated,
+            metric: stated.sum(),
             is_tunnelled: false,
             last_digest: None,
             peer_metric: 0,
@@ -339,7 +351,7 @@ impl Topology {
             epoch: None,
             first_epoch: None,
             proposed: 0,
-            rtts: VecDeque::new(),
+            quality: Quality::default(),
             up: false,
             is_silent: false,
             seeks_detour: false,
@@ -383,6 +395,7 @@ impl Topology {
             own.dirty.clear();
             // The newer bundle may admit a peer whose consent was refused.
             own.patience.shorten();
+            own.quality.has_alternative = None;
             own.last_digest.iter_mut().for_each(LastDigest::forget);
         }
         self.compared = None;

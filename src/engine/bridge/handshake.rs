@@ -11,8 +11,8 @@ use glocal_core::limits::{ALLOWED_SET_MACS_MAX, TENANTS_MAX};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::name::NodeId;
 use glocal_wire::control::{
-    AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURE_DELTAS, FEATURE_INVENTORY, FEATURE_LINES, FEATURE_PATCHES,
-    FEATURE_PATH_PROBE, PROTOCOL_VERSION,
+    AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURE_DELTAS, FEATURE_INVENTORY, FEATURE_LINES, FEATURE_LOAD,
+    FEATURE_PATCHES, FEATURE_PATH_PROBE, PROTOCOL_VERSION,
 };
 
 use crate::shared::Shared;
@@ -87,6 +87,7 @@ pub fn hello(shared: &Shared, edge: &Edge, dial: u64) -> BridgeHello {
             | FEATURE_INVENTORY
             | FEATURE_PATCHES
             | FEATURE_LINES
+            | FEATURE_LOAD
             | if edge.is_dedicated() { FEATURE_DEDICATED } else { 0 },
         fabric: shared.fabric.to_string(),
         node: shared.node.to_string(),

@@ -28,8 +28,8 @@ pub(crate) fn of_path(shared: &Shared, tenant: &Tenant, class: Class, target: Br
     }
 
     let link = shared.link(hop.edge.key());
-    let queued_at = link.and_then(|link| link.inbox().with(|lanes| lanes.lane_since(tenant.key(), class)));
-    if queued_at.is_some_and(|since| now >= since.plus_millis(GROUP_CONGESTED_MS)) {
+    let delay_ms = link.map_or(0, |link| link.inbox().with(|lanes| lanes.lane_delay_ms(tenant.key(), class, now)));
+    if delay_ms >= GROUP_CONGESTED_MS {
         return Health::Congested;
     }
 
@@ -37,8 +37,9 @@ pub(crate) fn of_path(shared: &Shared, tenant: &Tenant, class: Class, target: Br
     if class.is_reliable()
         && let Some(flows) = shared.reliable.known(tenant.key())
     {
-        let (_, lag_ms) = flows.of(class).outgoing.lock().lag(target, now);
-        if lag_ms >= hop.round_trip_ms() + OVERDUE_MS {
+        let outgoing = flows.of(class).outgoing.lock();
+        let (_, lag_ms) = outgoing.lag(target, now);
+        if lag_ms >= outgoing.idle_round_trip_ms(target) + OVERDUE_MS {
             return Health::Congested;
         }
     }

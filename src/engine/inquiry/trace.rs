@@ -478,12 +478,19 @@ impl Tracer<'_> {
             is_for_stored_sessions(&found, *other) || (found.responders && is_in_reach && table.unsynced().is_empty())
         };
         let others: Vec<_> = Class::ALL.into_iter().filter(|other| *other != class).filter(is_wanted).collect();
-        if others.is_empty() && is_inbox(name.as_str()) {
-            let text = "no known subscription matches this inbox, so only the reply to a request that has come here can reach it";
-            step.stop("no-subscriber", text.to_owned());
-        } else if others.is_empty() {
-            step.stop("no-subscriber", "no subscription and no stream within reach matches this name".to_owned());
-            step.similar = similar::filters(self.shared, self.tenant, &self.asker.principal, name);
+        if others.is_empty() {
+            let text = if is_inbox(name.as_str()) {
+                "no known subscription matches this inbox, so only the reply to a request that has come here can reach it"
+            } else {
+                step.similar = similar::filters(self.shared, self.tenant, &self.asker.principal, name);
+                "no subscription and no stream within reach matches this name"
+            };
+            // Behind a cut there may be a subscriber, so the cut is the only certain cause.
+            if step.stops.is_empty() {
+                step.stop("no-subscriber", text.to_owned());
+            } else {
+                step.notes.push(text.to_owned());
+            }
         } else {
             let others: Vec<_> = others.into_iter().map(Class::as_str).collect();
             let text = format!("subscribers want this name in {}, but not in {}", others.join(" or "), class.as_str());

@@ -51,7 +51,7 @@ pub enum SessionEnd {
     #[error("no protocol version in common, this broker speaks {PROTOCOL_VERSION}")]
     Version,
     /// The principal's tenant is not in the fabric.
-    #[error("tenant is not in the fabric")]
+    #[error("{}", Deny::UnknownTenant.template())]
     UnknownTenant,
 }
 

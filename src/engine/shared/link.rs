@@ -366,10 +366,12 @@ impl EdgeLanes {
         self.count_drops(tenants);
     }
 
-    /// Notes whether frames wait, and samples the rates. Must be called about once a second.
-    pub(crate) fn sample_queue(&mut self, now: Time) {
+    /// Notes whether frames wait, and samples the rates. Must be called about once a second. Returns true if frames have waited
+    /// at earlier samples, too.
+    pub(crate) fn sample_queue(&mut self, now: Time) -> bool {
         self.saturation.sample(self.sched.backlog_bytes() > 0, now);
         self.meter.sample(now);
+        self.saturation.is_building()
     }
 
     /// Returns the time since which the edge has a standing queue.
@@ -377,9 +379,11 @@ impl EdgeLanes {
         self.saturation.since()
     }
 
-    /// Returns the time at which the first frame of a lane was queued.
-    pub(crate) fn lane_since(&self, tenant: TenantKey, class: Class) -> Option<Time> {
-        self.sched.lane_since(tenant, class)
+    /// Returns the time that the first frame of a lane has waited, or that a new one will wait, whichever is longer. The second
+    /// shows a burst at once.
+    pub(crate) fn lane_delay_ms(&self, tenant: TenantKey, class: Class, now: Time) -> u64 {
+        let waited_ms = self.sched.lane_since(tenant, class).map_or(0, |since| now.micros_since(since) / 1000);
+        waited_ms.max(self.sched.lane_delay_ms_min(tenant, class))
     }
 
     /// Returns true if a frame that was queued until the time `until` still waits.

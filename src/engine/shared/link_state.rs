@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::mesh::topology::{
-    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, NeighbourMessage, Observer, SilenceNotice,
+    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, Load, NeighbourMessage, Observer,
+    SilenceNotice,
 };
 use glocal_core::name::{Label, NodeId};
 use glocal_core::queue::inbox::Lanes;
@@ -40,8 +41,11 @@ impl Outbox {
 
     /// Appends one message.
     pub fn push(&mut self, message: LinkMessage) {
-        let is_inventory = matches!(message, LinkMessage::Neighbour(NeighbourMessage::Inventory { .. }));
-        let features = if is_inventory { wire::FEATURE_INVENTORY } else { 0 };
+        let features = match message {
+            LinkMessage::Neighbour(NeighbourMessage::Inventory { .. }) => wire::FEATURE_INVENTORY,
+            LinkMessage::Neighbour(NeighbourMessage::Load(_)) => wire::FEATURE_LOAD,
+            _ => 0,
+        };
         let mut frame = BytesMut::new();
         append(&mut frame, &to_wire(message));
         self.0.push_back(Queued { frame: frame.freeze(), features });
@@ -77,6 +81,15 @@ pub fn to_wire(message: LinkMessage) -> Control {
             wire::LinkDigest { root: digest.root, buckets: digest.buckets, answer }.into()
         }
         LinkMessage::Neighbour(NeighbourMessage::Inventory { hashes }) => wire::LinkInventory { hashes }.into(),
+        LinkMessage::Neighbour(NeighbourMessage::Load(load)) => {
+            let token = match load {
+                Load::Idle => 0,
+                Load::Nearby => 1,
+                Load::Saturated => 2,
+            };
+            // Bridges have no other use for this frame, and only one kind of control frame is still free.
+            wire::Pong { token }.into()
+        }
         LinkMessage::Neighbour(NeighbourMessage::Presence { root }) => wire::PresenceRoot { root }.into(),
         LinkMessage::Record(LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })) => {
             wire::LinkKey { node: node.to_string(), incarnation, key, chain, signature }.into()
@@ -133,6 +146,14 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
             neighbour(NeighbourMessage::Digest { digest: Digest { root, buckets }, answer })
         }
         Control::LinkInventory(wire::LinkInventory { hashes }) => neighbour(NeighbourMessage::Inventory { hashes }),
+        Control::Pong(wire::Pong { token }) => {
+            let load = match token {
+                0 => Load::Idle,
+                1 => Load::Nearby,
+                _ => Load::Saturated,
+            };
+            neighbour(NeighbourMessage::Load(load))
+        }
         Control::PresenceRoot(wire::PresenceRoot { root }) => neighbour(NeighbourMessage::Presence { root }),
         Control::LinkKey(wire::LinkKey { node, incarnation, key, chain, signature }) => {
             Ok(of_node(&node, |node| LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })))

@@ -29,6 +29,7 @@ use crate::rekey::{History, ROOT_KEY};
 use crate::{former_defaults, key_files, node_config};
 
 mod away;
+mod costs;
 mod defaults;
 mod extensions;
 mod guarded;

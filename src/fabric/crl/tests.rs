@@ -68,6 +68,7 @@ fn an_overdue_list_gives_its_serial_numbers_in_every_encoding() {
         assert_eq!(revocations(&section, file), Ok(vec![revoked(&ca, 7), revoked(&ca, 0x99)]));
     }
     assert_eq!(revocations(&section, list(&ca, &[]).der()), Ok(Vec::new()));
+    assert_eq!(holds(pem.as_bytes()), Holds { imposed: 1, lifted: 1 });
 }
 
 #[test]

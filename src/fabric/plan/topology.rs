@@ -106,6 +106,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         join,
         grace_period_s: read_grace_period(table),
         line: read_line(table),
+        is_drained: table.flag("drain").unwrap_or(false),
         // The entries are read when the tenants are known.
         tenants: table.value("tenants").map(|_| BTreeSet::new()),
         store: read_store(table, join),

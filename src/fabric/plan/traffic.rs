@@ -49,7 +49,8 @@ impl EdgePlan {
     /// Returns the ends of the edge that have traffic settings, each with its settings.
     pub fn traffic_of_ends(&self) -> impl Iterator<Item = (&NodeId, EdgeTraffic)> {
         let TrafficPlan { dial_rate_bits_per_s, accept_rate_bits_per_s, tenant_rate_bits_per_s, metric } = self.traffic;
-        let with_rate = |rate_bits_per_s| EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric };
+        let with_rate =
+            |rate_bits_per_s| EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained: false };
         let ends = [(&self.dial, with_rate(dial_rate_bits_per_s)), (&self.accept, with_rate(accept_rate_bits_per_s))];
         ends.into_iter().filter(|(_, traffic)| *traffic != EdgeTraffic::default())
     }
@@ -59,9 +60,13 @@ impl Plan {
     /// Returns the traffic settings of all edges that carry a tenant.
     #[must_use]
     pub fn edge_traffic(&self) -> TrafficByEnd {
+        let drained: BTreeSet<_> = self.nodes.iter().filter(|node| node.is_drained).map(|node| &node.id).collect();
         let mut all = TrafficByEnd::new();
         for edge in self.edges.iter().filter(|edge| !edge.tenants.is_empty()) {
             all.extend(edge.traffic_of_ends().map(|(broker, traffic)| ((edge.name.clone(), broker.clone()), traffic)));
+            for end in [&edge.dial, &edge.accept].into_iter().filter(|end| drained.contains(end)) {
+                all.entry((edge.name.clone(), end.clone())).or_default().is_drained = true;
+            }
         }
         all
     }

@@ -56,6 +56,8 @@ pub(super) struct Table {
     session: Arc<Session>,
     /// Text of the insert.
     insert: String,
+    /// Text of the query for the rows of a batch that the table lacks; `None` if the role cannot see all keys.
+    find_missing: Option<String>,
     /// True if it was made just now.
     pub(super) is_new: bool,
     /// Its schema, as an identifier of SQL.
@@ -65,10 +67,11 @@ pub(super) struct Table {
 }
 
 /// Result of a committed batch.
-#[derive(Clone, Copy)]
 pub(super) struct Inserted {
     /// Number of rows that the table did not have yet.
     pub(super) added: u64,
+    /// Positions of the rows that a trigger or a rule has discarded.
+    pub(super) discarded: Vec<usize>,
     /// Latest time of a row, in nanoseconds.
     pub(super) newest_ns: u64,
 }
@@ -127,7 +130,14 @@ impl Table {
         session.script(&format!("SELECT {PINS}; LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE"))?;
         // An insert of no rows shows a missing column or right before the first message.
         session.execute(&insert, &Rows::default().values())?;
-        Ok(Self { session, insert, schema, is_new: false, warnings: Vec::new() })
+        Ok(Self {
+            session,
+            insert,
+            find_missing: facts.find_missing(&name),
+            schema,
+            is_new: false,
+            warnings: Vec::new(),
+        })
     }
 
     /// Commits a batch.
@@ -141,7 +151,21 @@ impl Table {
         if added == 0 {
             self.await_standby().map_err(|failure| Failure { scope: Scope::Database, ..failure })?;
         }
-        Ok(Inserted { added, newest_ns: rows.newest_ns() })
+        let not_added = (batch.len() as u64).saturating_sub(added);
+        let discarded = if not_added > 0 { self.discarded(&rows, not_added)? } else { Vec::new() };
+        Ok(Inserted { added, discarded, newest_ns: rows.newest_ns() })
+    }
+
+    /// Returns the positions of the rows that are no duplicates, although the insert has not added them.
+    fn discarded(&self, rows: &Rows<'_>, not_added: u64) -> Result<Vec<usize>, Failure> {
+        let Some(query) = &self.find_missing else { return Ok(Vec::new()) };
+        let missing = self.session.query(query, &rows.values());
+        let missing = missing.map_err(|error| Failure { scope: Scope::Database, ..Failure::from(error) })?;
+        // A trigger that changes the key hides rows that were added.
+        if missing.len() as u64 > not_added {
+            return Ok(Vec::new());
+        }
+        Ok(missing.iter().filter_map(|row| usize::try_from(row.try_get::<_, i64>(0).ok()?).ok()).collect())
     }
 
     /// Waits until a synchronous standby has all earlier commits. A batch of repeats writes nothing, and so waits for nobody. But its rows
@@ -226,13 +250,28 @@ impl Facts {
                 return Err(Failure::of_table(format!("its table {TABLE} has no key that finds repeats"), hint));
             }
         };
-        let arrays: Vec<_> =
-            (1..=COLUMNS.split(',').count()).map(|number| format!("pg_catalog.unnest(${number})")).collect();
-        let arrays = arrays.join(", ");
+        let arrays = unnested_parameters();
         Ok(format!(
             "INSERT INTO {name} ({COLUMNS}) SELECT {arrays} WHERE (SELECT {PINS}) IS NOT NULL ON CONFLICT {conflict} DO NOTHING"
         ))
     }
+
+    /// Returns the query for the positions of the rows of a batch whose keys the table lacks.
+    fn find_missing(&self, name: &str) -> Option<String> {
+        let key = self.readable_key.as_ref().filter(|_| !self.has_row_security)?;
+        Some(format!(
+            "SELECT place - 1 FROM ROWS FROM ({}) WITH ORDINALITY AS batch ({COLUMNS}, place) \
+             LEFT JOIN (SELECT {key}, true AS is_stored FROM {name}) AS kept USING ({key}) WHERE is_stored IS NULL",
+            unnested_parameters()
+        ))
+    }
+}
+
+/// Returns one call of `unnest` for the array of each column.
+fn unnested_parameters() -> String {
+    let calls: Vec<_> =
+        (1..=COLUMNS.split(',').count()).map(|number| format!("pg_catalog.unnest(${number})")).collect();
+    calls.join(", ")
 }
 
 #[cfg(test)]

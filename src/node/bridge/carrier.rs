@@ -27,4 +27,9 @@ impl Carrier {
             _ => ended,
         }
     }
+
+    /// Returns true if the connection has ended because its tunnel has. A peer that stops closes the connection first.
+    pub(super) fn has_broken(&self, ended: &Ended) -> bool {
+        ended.cause == Cause::ClosedHere && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.end().is_some())
+    }
 }

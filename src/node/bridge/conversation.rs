@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_core::limits::BRIDGE_REFUSALS_MAX;
+use glocal_core::mesh::cost::PathReport;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::topology::{LinkError, LinkMessage, LinkRecord};
 use glocal_core::time::{Time, UnixTime};
@@ -118,7 +119,7 @@ impl Conversation<'_> {
                 }
                 () = follower.woken() => follower.follow_tenants().await,
                 () = due(&mut changes, &mut recheck) => {
-                    link_state.measured(context, path.rtt_micros()).await;
+                    link_state.measured(context, path).await;
                     let retained = context.trust().retain_node(chain.certificates(), usage, unix_now());
                     retained.map_err(|reason| Ended::new(Failure::Refused, reason.template()))?;
                     follower.look(writer).await?;
@@ -174,13 +175,15 @@ struct LinkStateStream<'l> {
     link: &'l Link,
     refusals: u64,
     reported_at: Option<Time>,
+    /// Totals of the connection at that time.
+    reported: PathReport,
     /// True if the log already contains the warning about records from the future.
     has_warned: bool,
 }
 
 impl<'l> LinkStateStream<'l> {
-    const fn new(link: &'l Link) -> Self {
-        Self { link, refusals: 0, reported_at: None, has_warned: false }
+    fn new(link: &'l Link) -> Self {
+        Self { link, refusals: 0, reported_at: None, reported: PathReport::default(), has_warned: false }
     }
 
     /// Waits for frames to send. Cancel-safe: frames are returned as soon as they are taken.
@@ -249,13 +252,21 @@ impl<'l> LinkStateStream<'l> {
         Ok(())
     }
 
-    /// Reports the round-trip time to the topology.
-    async fn measured(&mut self, context: &Context, micros: u64) {
+    /// Reports the round trip and the loss to the topology.
+    async fn measured(&mut self, context: &Context, path: &Path) {
         let now = context.clock.now();
         let interval_ms = if self.link.edge().pace() == Pace::Calm { CALM_RTT_MS } else { RTT_MS };
         if self.reported_at.is_none_or(|reported_at| now >= reported_at.plus_millis(interval_ms)) {
             self.reported_at = Some(now);
-            context.control.apply(vec![Command::Rtt { edge: self.link.edge().key(), micros }]).await;
+            let totals = path.totals();
+            let before = std::mem::replace(&mut self.reported, totals);
+            let report = PathReport {
+                rtt_micros: totals.rtt_micros,
+                // The counters begin again when the peer changes its address.
+                sent_packets: totals.sent_packets.saturating_sub(before.sent_packets),
+                lost_packets: totals.lost_packets.saturating_sub(before.lost_packets),
+            };
+            context.control.apply(vec![Command::Measured { edge: self.link.edge().key(), report }]).await;
         }
     }
 }

@@ -110,8 +110,7 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
     let Failed { ended, remote } = match dialled {
         // A late tunnel must not replace the bridge that the peer has dialled meanwhile.
         Ok(candidate) if candidate.carrier.tunnel.is_some() && status.edge().is_up() => return None,
-        Ok(candidate) if candidate.carrier.tunnel.is_some() => hold_tunnel(context, status, candidate, redial).await,
-        Ok(candidate) => hold_udp(context, status, candidate, redial).await,
+        Ok(candidate) => hold_and_follow(dial, candidate, redial).await,
         Err(failed) => failed,
     };
     if !is_superseded(context, status, &ended) {
@@ -121,6 +120,78 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
         duplicate::note_refusal(context, status);
     }
     Some(ended.failure)
+}
+
+/// Runs a bridge until it ends. If the edge gets other addresses, a bridge to those replaces it: make before break.
+async fn hold_and_follow(dial: &Dial<'_>, candidate: Candidate, redial: &mut Redial) -> Failed {
+    let Dial { context, status, .. } = *dial;
+    let mut bridge = Box::pin(hold_any(context, status, candidate, *redial));
+    let mut dialled = dial.configured.clone();
+    let (failed, state) = loop {
+        let (candidate, moved) = tokio::select! {
+            ended = &mut bridge => break ended,
+            found = Box::pin(dial_new_address(context, status, &dialled)) => found,
+        };
+        // The new bridge takes the edge only after the hellos, so the old one outlasts one that fails earlier.
+        let mut successor = Box::pin(hold_any(context, status, candidate, Redial::default()));
+        tokio::select! {
+            _ = &mut bridge => {}
+            _ = &mut successor => continue,
+        }
+        bridge = successor;
+        dialled = moved;
+    };
+    *redial = state;
+    failed
+}
+
+/// Waits until the edge has lost an address of `dialled`, and dials until one of its present addresses answers.
+async fn dial_new_address(context: &Context, status: &EdgeStatus, dialled: &EdgeConfig) -> (Candidate, EdgeConfig) {
+    let mut changes = context.changes.subscribe();
+    let mut redial = Redial::default();
+    loop {
+        let Some(moved) = configured(context, status).filter(|edge| has_moved(dialled, edge)) else {
+            // The sender lives as long as the context.
+            let _ = changes.changed().await;
+            continue;
+        };
+        let pause_ms = if status.edge().is_metered() {
+            redial.metered_pause_ms(0, rand_u64())
+        } else {
+            redial.pause_ms(rand_u64())
+        };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        let failed = match Dial::new(context, status, &moved).any(false).await {
+            Ok(candidate) => return (candidate, moved),
+            Err(failed) => failed,
+        };
+        if status.note_failed_move(&failed.ended.detail) {
+            tracing::warn!(edge = %status.edge().name(), peer = %status.edge().peer(),
+                "the bridge stays at its old address, because the new one fails: {}", failed.ended.detail);
+        }
+        redial.ended(false, 0);
+    }
+}
+
+/// Returns true if a bridge may be at an address that the edge no longer has.
+fn has_moved(before: &EdgeConfig, now: &EdgeConfig) -> bool {
+    before.addresses.iter().any(|address| !now.addresses.contains(address))
+        || before.tunnels.iter().any(|address| !now.tunnels.contains(address))
+}
+
+/// Runs a bridge over either transport. Also returns the state for the next dial.
+async fn hold_any(
+    context: &Context,
+    status: &EdgeStatus,
+    candidate: Candidate,
+    mut redial: Redial,
+) -> (Failed, Redial) {
+    let failed = if candidate.carrier.tunnel.is_some() {
+        hold_tunnel(context, status, candidate, &mut redial).await
+    } else {
+        hold_udp(context, status, candidate, &mut redial).await
+    };
+    (failed, redial)
 }
 
 /// Runs a bridge in a tunnel until it ends, or until one over UDP has replaced it and has ended, too.

@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::PATH_ANSWERS_MAX;
+use glocal_core::mesh::cost::PathReport;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::queue::sched::{PathSample, WindowLimit};
 use glocal_core::time::Time;
@@ -219,9 +220,10 @@ impl Path {
         std::future::pending().await
     }
 
-    /// Returns the smoothed round-trip time in microseconds.
-    pub(super) fn rtt_micros(&self) -> u64 {
-        micros(self.connection.rtt())
+    /// Returns the measurements since the start of the connection.
+    pub(super) fn totals(&self) -> PathReport {
+        let path = self.connection.stats().path;
+        PathReport { rtt_micros: micros(path.rtt), sent_packets: path.sent_packets, lost_packets: path.lost_packets }
     }
 
     /// Returns the probes that must be written now.

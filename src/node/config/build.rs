@@ -491,6 +491,8 @@ fn edge(table: &Table) -> Option<EdgeConfig> {
         rate_bits_per_second: table.get("rate"),
         path: StatedPath::default(),
         has_own_line: false,
+        is_drained: false,
+        unknown_tenants: Vec::new(),
         tenant_rate_bits_per_second: table.get("tenant_rate"),
         metric: table.integer("metric")?,
         lane_bytes_max: table.integer("lane_bytes")?,

@@ -1,5 +1,6 @@
 //! Parses and validates the raw value of one configuration key, according to the key's kind.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use glocal_core::access::pem::looks_like_key;
@@ -131,9 +132,10 @@ fn convert_list<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
         return None;
     }
     let mut values = Vec::new();
-    for (index, item) in items.iter().enumerate() {
+    let mut seen = BTreeSet::new();
+    for item in &items {
         let report = |reason: &str| item.report(format!("\"{}\" {reason}", shown(&item.value)));
-        let is_repeated = items.iter().take(index).any(|earlier| earlier.value == item.value);
+        let is_repeated = !seen.insert(&item.value);
         if is_repeated {
             report("is in the list twice");
         }

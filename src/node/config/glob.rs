@@ -77,6 +77,14 @@ impl TenantSet {
         self.0.iter().any(|glob| glob.matches(tenant))
     }
 
+    /// Returns the tenants that the set names in full.
+    pub(crate) fn exact(&self) -> impl Iterator<Item = &TenantId> {
+        self.0.iter().filter_map(|glob| match glob {
+            TenantGlob::Exact(tenant) => Some(tenant),
+            TenantGlob::Prefix(_) => None,
+        })
+    }
+
     /// Returns the patterns, in file order.
     pub(crate) fn globs(&self) -> &[TenantGlob] {
         &self.0

@@ -230,6 +230,12 @@ impl EdgeStatus {
         state.detail = if is_silent { "the peer does not answer at the moment".to_owned() } else { String::new() };
     }
 
+    /// Notes that the edge's new address does not work. Returns true if that is news.
+    pub(crate) fn note_failed_move(&self, cause: &str) -> bool {
+        let detail = format!("the bridge stays at its old address, because the new one fails: {cause}");
+        self.edge.is_up() && std::mem::replace(&mut self.state.lock().detail, detail).is_empty()
+    }
+
     /// Changes the state of the live bridge.
     pub(crate) fn update(&self, change: impl FnOnce(&mut ConnectionState)) {
         change(&mut self.state.lock());

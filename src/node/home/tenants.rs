@@ -132,7 +132,11 @@ impl Task {
             let broker = SiteBroker::of(bundle.node(site.broker()?)?, &bundle.head().revocations);
             Some((site.name.as_str().to_owned(), broker))
         });
-        Sites { own, all, confinement: section.confinement().map(Arc::new), brokers: brokers.collect() }
+        // After a rekey, a broker may still have a certificate that is older than the root.
+        let roots_from = trust.roots().dates().map(|(from, _)| from.0).min();
+        let certified_from =
+            roots_from.filter(|_| bundle.head().epoch == glocal_core::access::bundle::Head::FIRST_EPOCH);
+        Sites { own, all, confinement: section.confinement().map(Arc::new), brokers: brokers.collect(), certified_from }
     }
 
     /// Opens a tenant, or gives it its current terms. Returns false if this broker is none of its stores.

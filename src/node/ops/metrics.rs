@@ -21,6 +21,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::context::Context;
+use crate::control_queue::KnownEdge;
 use crate::controller::enroll_proxy::Outcome;
 use crate::controller::health::Reason;
 use crate::edges::attach::AttachRefusal;
@@ -34,6 +35,7 @@ use crate::reloader::BundleRefusal;
 use crate::streams::Figures;
 
 mod brokers;
+mod costs;
 mod grace;
 mod lines;
 mod mqtt;
@@ -44,7 +46,7 @@ mod sites;
 /// # Errors
 /// The formatter's error, which a string never causes.
 pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<String, fmt::Error> {
-    let Look { facts, findings, .. } = look;
+    let Look { facts, findings, edges } = look;
     let refusals = facts.remarks.iter().filter(|remark| remark.reason == Reason::StreamsRefused).count();
     let in_grace = grace::InGrace::of(&facts);
     let mut registry = Registry::with_prefix("glocal");
@@ -58,6 +60,7 @@ pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<
         ending: facts.clients.ending,
         problems: findings.problems,
         in_grace,
+        known_edges: edges,
     }));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
@@ -90,6 +93,7 @@ struct NodeCollector {
     ending: Vec<EndingCertificates>,
     problems: Vec<Problem>,
     in_grace: grace::InGrace,
+    known_edges: Vec<KnownEdge>,
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -119,6 +123,7 @@ impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.node(&mut encoder)?;
         self.edges(&mut encoder)?;
+        costs::encode(&self.known_edges, &mut encoder)?;
         lines::encode(&self.context, &mut encoder)?;
         self.streams(&mut encoder)?;
         self.cell(&mut encoder)?;

@@ -20,6 +20,7 @@ mod publishers;
 mod quarantine;
 mod refusals;
 mod remarks;
+mod routing;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -62,6 +63,7 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     let mut found = Vec::new();
     found.extend(brokers::find(facts));
     found.extend(mesh::find(facts));
+    found.extend(routing::find(facts));
     found.extend(trust::find(facts));
     found.extend(machine::find(facts));
     found.extend(storage::find(facts));

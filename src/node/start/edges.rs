@@ -44,6 +44,8 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
         let planned = |broker: &NodeId| traffic.get(&(edge.name.clone(), broker.clone())).copied().unwrap_or_default();
         let [own_traffic, peer_traffic] = [&own, &edge.peer].map(planned);
         add_planned_traffic(edge, own_traffic);
+        let unknown = edge.tenants.exact().filter(|id| !id.is_shared() && bundle.section(id.as_str()).is_none());
+        edge.unknown_tenants = unknown.cloned().collect();
         edge.has_own_line = lines.own_edges.contains(&edge.name);
         let end = |broker: &NodeId, rate_bits_per_s| StatedEnd {
             rate_bits_per_s,
@@ -72,10 +74,12 @@ fn add_planned_traffic(edge: &mut EdgeConfig, planned: EdgeTraffic) {
         rate_bits_per_s: edge.rate_bits_per_second,
         tenant_rate_bits_per_s: edge.tenant_rate_bits_per_second,
         metric: edge.metric,
+        is_drained: false,
     });
     edge.rate_bits_per_second = traffic.rate_bits_per_s;
     edge.tenant_rate_bits_per_second = traffic.tenant_rate_bits_per_s;
     edge.metric = traffic.metric;
+    edge.is_drained = traffic.is_drained;
 }
 
 fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
@@ -91,6 +95,8 @@ fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
         metric: 0,
         path: StatedPath::default(),
         has_own_line: false,
+        is_drained: false,
+        unknown_tenants: Vec::new(),
         lane_bytes_max: EDGE_LANE_BYTES_MAX,
         queue_bytes_max: EDGE_BYTES_DEFAULT,
         certificates: Vec::new(),
@@ -117,6 +123,16 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
             names(&config.disabled_edges)
         );
         notes.push(note(true, config.edges.first().map_or(0, |edge| edge.line), "edges", message));
+    }
+    for edge in &config.edges {
+        for tenant in &edge.unknown_tenants {
+            let message = format!(
+                "'{}' allows the tenant '{tenant}', which this broker does not serve. Correct the name, or add the tenant \
+                 to the edge in the plan",
+                edge.name
+            );
+            notes.push(note(true, edge.line, "edges.tenants", message));
+        }
     }
     for edge in config.edges.iter().filter(|edge| edge.ignores_weights()) {
         let message = format!(

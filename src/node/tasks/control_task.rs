@@ -197,8 +197,14 @@ fn inspect(driver: &Driver) -> Inspection {
 fn edges(driver: &Driver) -> Vec<KnownEdge> {
     let control = driver.control();
     let name = |broker| control.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
-    let edges = control.topology().edges();
-    edges.map(|(edge, ends, cost)| KnownEdge { name: edge.to_string(), ends: ends.map(name), cost }).collect()
+    let parts = control.topology().cost_parts();
+    let edges = control.topology().edges().map(|(edge, ends, cost)| KnownEdge {
+        name: edge.to_string(),
+        ends: ends.map(name),
+        cost,
+        cost_parts: parts.get(edge).copied().map(Into::into),
+    });
+    edges.collect()
 }
 
 fn reached(driver: &Driver) -> impl Iterator<Item = (NodeId, u64)> {

@@ -1,4 +1,7 @@
 //! Tracks since when other brokers are out of reach, and decides which of them are within their grace periods. It does no I/O.
+//!
+//! Each outage has a whole period, unless the broker keeps returning too briefly to catch up. The outages of such a *series* add up,
+//! less the time between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +14,9 @@ const RETURN_MS: u64 = BROKER_SILENT_SECONDS * 1000;
 /// Shortest grace period whose absences must survive a restart of this broker, in seconds. Shorter ones begin again.
 const DURABLE_PERIOD_S_MIN: u32 = 600;
 
+/// Number of outages of a series that each have a whole period. An upgrade may need a second restart.
+const SERIES_FREE_OUTAGES: u32 = 2;
+
 /// Name under which a cell's database is absent. It has no slash, so it is no broker's name.
 pub(crate) const DATABASE: &str = "database";
 
@@ -18,8 +24,25 @@ pub(crate) const DATABASE: &str = "database";
 #[derive(Debug, Default)]
 pub(crate) struct Absences {
     absent: BTreeMap<String, Absence>,
-    /// Time of each recent return that was within the grace period.
-    returned: BTreeMap<String, Time>,
+    /// The last absence of each broker that has returned less than [`RETURN_MS`] ago.
+    returned: BTreeMap<String, Return>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Return {
+    at: Time,
+    /// True if it was within the grace period.
+    was_in_time: bool,
+    /// The series up to this return.
+    series: Series,
+}
+
+/// Outages with short returns between them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Series {
+    outages: u32,
+    /// Seconds by which the broker was longer absent than present.
+    excess_s: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +50,8 @@ struct Absence {
     since: Time,
     since_date: UnixTime,
     period_s: u32,
+    /// The series before this absence.
+    earlier: Series,
 }
 
 /// The outages that raise no alarm at one moment.
@@ -38,6 +63,8 @@ pub(crate) struct Grace {
     pub(crate) away: BTreeMap<String, u64>,
     /// Brokers that have just returned in time, with the seconds that they have left to catch up.
     pub(crate) returning: BTreeMap<String, u64>,
+    /// Brokers that have just returned, but whose series of outages has used up their period.
+    pub(crate) unsteady: BTreeSet<String>,
 }
 
 impl Grace {
@@ -54,7 +81,9 @@ impl Grace {
 impl Absences {
     /// Continues the absences that an earlier run has saved.
     pub(crate) fn resumed(saved: BTreeMap<String, UnixTime>) -> Self {
-        let resume = |(broker, since_date)| (broker, Absence { since: Time(0), since_date, period_s: 0 });
+        let resume = |(broker, since_date)| {
+            (broker, Absence { since: Time(0), since_date, period_s: 0, earlier: Series::default() })
+        };
         Self { absent: saved.into_iter().map(resume).collect(), ..Self::default() }
     }
 
@@ -63,22 +92,35 @@ impl Absences {
         let mut before = std::mem::take(&mut self.absent);
         for broker in absent {
             let period_s = period_s(&broker);
-            let began = before.remove(&broker).unwrap_or(Absence { since: now, since_date: date, period_s });
-            self.returned.remove(&broker);
+            let earlier = self.returned.remove(&broker).map(|returned| returned.series_at(now)).unwrap_or_default();
+            let began = before.remove(&broker).unwrap_or(Absence { since: now, since_date: date, period_s, earlier });
             self.absent.insert(broker, Absence { period_s, ..began });
         }
-        let in_time = before.into_iter().filter(|(_, absence)| absence.left_s(now, date).is_some());
-        self.returned.extend(in_time.map(|(broker, _)| (broker, now)));
-        self.returned.retain(|_, at| now < at.plus_millis(RETURN_MS));
+        // Without a period, each outage has been an alarm of its own.
+        for (broker, absence) in before.into_iter().filter(|(_, absence)| absence.period_s > 0) {
+            let Series { outages, excess_s } = absence.earlier;
+            let series =
+                Series { outages: outages.saturating_add(1), excess_s: excess_s + absence.lasted_s(now, date) };
+            self.returned.insert(broker, Return { at: now, was_in_time: absence.left_s(now, date).is_some(), series });
+        }
+        self.returned.retain(|_, returned| now < returned.at.plus_millis(RETURN_MS));
     }
 
     /// Returns the outages that raise no alarm now.
     pub(crate) fn grace(&self, fabric_s: u32, now: Time, date: UnixTime) -> Grace {
-        let away =
-            self.absent.iter().filter_map(|(broker, absence)| Some((broker.clone(), absence.left_s(now, date)?)));
-        let left_s = |at: &Time| at.plus_millis(RETURN_MS).micros_since(now).div_ceil(1_000_000);
-        let returning = self.returned.iter().map(|(broker, at)| (broker.clone(), left_s(at)));
-        Grace { fabric_ms: u64::from(fabric_s) * 1000, away: away.collect(), returning: returning.collect() }
+        let mut grace = Grace { fabric_ms: u64::from(fabric_s) * 1000, ..Grace::default() };
+        for (broker, absence) in &self.absent {
+            grace.away.extend(absence.left_s(now, date).map(|left_s| (broker.clone(), left_s)));
+        }
+        for (broker, returned) in &self.returned {
+            if returned.was_in_time {
+                let left_s = returned.at.plus_millis(RETURN_MS).micros_since(now).div_ceil(1_000_000);
+                grace.returning.insert(broker.clone(), left_s);
+            } else if returned.series.outages > SERIES_FREE_OUTAGES && broker != DATABASE {
+                grace.unsteady.insert(broker.clone());
+            }
+        }
+        grace
     }
 
     /// Returns the start of each absence that must survive a restart.
@@ -89,11 +131,26 @@ impl Absences {
 }
 
 impl Absence {
-    /// Uses the clock that has advanced more. The monotonic clock misses restarts, and the wall clock can be set back.
     fn left_s(&self, now: Time, date: UnixTime) -> Option<u64> {
+        let earlier_s = if self.earlier.outages >= SERIES_FREE_OUTAGES { self.earlier.excess_s } else { 0 };
+        u64::from(self.period_s).checked_sub(earlier_s + self.lasted_s(now, date)).filter(|left_s| *left_s > 0)
+    }
+
+    /// Uses the clock that has advanced more. The monotonic clock misses restarts, and the wall clock can be set back.
+    fn lasted_s(&self, now: Time, date: UnixTime) -> u64 {
         let by_date_s = u64::try_from(date.0.saturating_sub(self.since_date.0)).unwrap_or(0);
-        let lasted_s = by_date_s.max(now.micros_since(self.since) / 1_000_000);
-        u64::from(self.period_s).checked_sub(lasted_s).filter(|left_s| *left_s > 0)
+        by_date_s.max(now.micros_since(self.since) / 1_000_000)
+    }
+}
+
+impl Return {
+    /// Returns the series for an absence that begins `now`. A longer return has ended it.
+    fn series_at(self, now: Time) -> Series {
+        if now >= self.at.plus_millis(RETURN_MS) {
+            return Series::default();
+        }
+        let present_s = now.micros_since(self.at) / 1_000_000;
+        Series { excess_s: self.series.excess_s.saturating_sub(present_s), ..self.series }
     }
 }
 
@@ -117,6 +174,28 @@ mod tests {
         assert_eq!(left_s(absences, true, 2000, 2000), Some(1000));
         assert_eq!(left_s(absences, true, 3000, 3000), None);
         assert_eq!(left_s(absences, false, 3001, 3001), None, "the alarm ends when the broker has called");
+    }
+
+    /// Returns the first second from which a site with a period of a minute is always an alarm, within an hour of this rhythm.
+    fn alarm_from_s(down_s: u64, up_s: u64) -> Option<u64> {
+        let mut absences = Absences::default();
+        let mut from_s = None;
+        for second in 0..3_600 {
+            let (now, date) = (Time::from_millis(second * 1000), UnixTime(i64::try_from(second).unwrap()));
+            let is_absent = second % (down_s + up_s) < down_s;
+            absences.note(is_absent.then(|| "site".to_owned()).into_iter().collect(), |_| 60, now, date);
+            let grace = absences.grace(60, now, date);
+            let is_alarm = if is_absent { !grace.covers("site") } else { grace.unsteady.contains("site") };
+            from_s = if is_alarm { from_s.or(Some(second)) } else { None };
+        }
+        from_s
+    }
+
+    #[test]
+    fn outages_add_up_if_a_broker_is_absent_most_of_the_time() {
+        assert_eq!(alarm_from_s(40, 6), Some(92));
+        assert!(alarm_from_s(40, 30).is_some_and(|from_s| from_s < 600));
+        assert_eq!([alarm_from_s(20, 30), alarm_from_s(55, 125)], [None; 2]);
     }
 
     #[test]

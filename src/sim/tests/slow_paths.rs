@@ -10,6 +10,7 @@
 mod cases;
 mod checks;
 mod load;
+mod routes;
 mod scenario;
 mod seeds;
 mod shares;

@@ -195,7 +195,11 @@ impl World {
 
     /// Draws the delay of one transmission over an edge, in microseconds.
     pub(crate) fn delay(&mut self, edge: usize) -> u64 {
-        let steady = self.plan.edges[edge].delay_micros;
+        let mut steady = self.plan.edges[edge].delay_micros;
+        // A lost packet arrives one round trip later.
+        if self.loss_percents[edge] > 0 && self.random.chance(self.loss_percents[edge]) {
+            steady *= 3;
+        }
         // An edge with a rate gets its jitter from queueing.
         let jitter = if self.bandwidths[edge][0].is_some() { 0 } else { self.random.between(50, 3_000) };
         steady + jitter as u64

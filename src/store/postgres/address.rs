@@ -129,10 +129,14 @@ pub(super) fn split<'t>(text: &'t str, wording: &'static Wording) -> Result<(&'t
     if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
         return Err(UrlError::Scheme);
     }
-    if text.rsplit_once('@').is_some_and(|(front, _)| front.matches(':').count() > 1) {
+    let (front, parameters) = text.split_once('?').unwrap_or((text, ""));
+    // A password may contain a '?' or a '/'. An '@' after both belongs to a parameter.
+    let before_path = text.split('/').nth(2).unwrap_or_default();
+    let has_password = before_path.split_once('@').is_some_and(|(role, _)| role.contains(':'))
+        || front.rsplit_once('@').is_some_and(|(role, _)| role.matches(':').count() > 1);
+    if has_password {
         return Err(UrlError::Password(wording));
     }
-    let (front, parameters) = text.split_once('?').unwrap_or((text, ""));
     Ok((front, parameters.split('&').filter(|parameter| !parameter.is_empty()).collect()))
 }
 

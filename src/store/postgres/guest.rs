@@ -1,6 +1,7 @@
 //! Parses the URL of a forward's database. That database belongs to somebody else, so more of libpq's forms are accepted
 //! than for a cell. No URL weakens a connection that leaves this machine.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tokio_postgres::Config;
@@ -33,6 +34,14 @@ impl GuestUrl {
 
         let hosts = if named.get_hosts().is_empty() { base.get_hosts() } else { named.get_hosts() };
         let ports = if named.get_ports().is_empty() { base.get_ports() } else { named.get_ports() };
+        if ports.len() > 1 && ports.len() != hosts.len() {
+            let advice = format!(
+                "it lists {} ports for {} hosts, so give one port, or one for each host",
+                ports.len(),
+                hosts.len()
+            );
+            return Err(UrlError::Parameter("port".to_owned(), advice, wording));
+        }
         let common_port = ports.first().copied().unwrap_or(DEFAULT_PORT);
         let hosts = hosts.iter().zip(ports.iter().copied().chain(std::iter::repeat(common_port)));
         let role = named.get_user().or(base.get_user());
@@ -57,18 +66,31 @@ impl GuestUrl {
 
 /// Checks all parameters, and decodes those with a free value.
 fn read_parameters(parameters: &[&str], wording: &'static Wording) -> Result<Config, UrlError> {
-    let mut free = Vec::new();
+    // As in libpq, the last of several values counts.
+    let mut free = BTreeMap::new();
     for parameter in parameters {
         match parameter.split_once('=') {
-            Some(("host" | "port" | "user" | "dbname" | "options" | "application_name", _)) => free.push(*parameter),
+            Some((name @ ("host" | "port" | "user" | "dbname" | "options" | "application_name"), value)) => {
+                free.insert(name, value);
+            }
             Some(
                 ("sslmode", "disable" | "allow" | "prefer") | ("sslrootcert", "system") | ("gssencmode", "disable"),
             ) => {}
             _ => check_parameter(parameter, wording)?,
         }
     }
+    let mut pairs = Vec::new();
+    for (name, value) in free {
+        if name == "host" {
+            // The driver takes a list of hosts for one name.
+            let hosts = value.replace("%2C", ",").replace("%2c", ",");
+            pairs.extend(hosts.split(',').map(|host| format!("host={host}")));
+        } else {
+            pairs.push(format!("{name}={value}"));
+        }
+    }
     // The driver would take everything before an '@' for the role.
-    let query = free.join("&").replace('@', "%40");
+    let query = pairs.join("&").replace('@', "%40");
     format!("postgresql://?{query}").parse().map_err(|_| UrlError::Malformed)
 }
 
@@ -94,6 +116,10 @@ mod tests {
             ("a@%2Frun:7/c", "/run:7/c", false),
             ("a@%2Frun,db/c", "/run:5432,db:5432/c", true),
             ("/c?host=/run&port=7&user=a@b", "/run:7/c", false),
+            ("a@/c?host=one,two", "one:5432,two:5432/c", true),
+            ("a@/c?host=one,two&port=6,7", "one:6,two:7/c", true),
+            ("a@db/c?port=6&port=7&host=one&host=two", "two:7/c", true),
+            ("a@db:7/c?application_name=x@y", "db:7/c", true),
         ] {
             let url = parse(rest).unwrap();
             assert_eq!((url.place().as_str(), url.uses_tls()), (place, uses_tls), "{rest}");

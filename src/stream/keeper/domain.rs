@@ -25,6 +25,8 @@ pub struct Sites {
     pub confinement: Option<Arc<Confinement>>,
     /// Broker of each site, by the name of the site.
     pub brokers: BTreeMap<String, SiteBroker>,
+    /// Time before which no certificate of a broker begins, in seconds since 1970.
+    pub certified_from: Option<i64>,
 }
 
 impl Sites {

@@ -52,6 +52,19 @@ impl SiteBroker {
         }
         broker
     }
+
+    /// Returns the record of this broker as the sender of a message. Its `revoked_before` is a time before which the sender's
+    /// certificate cannot have begun.
+    pub(crate) fn as_sender(&self, certified_from: Option<i64>) -> Self {
+        Self { revoked_before: self.revoked_before.max(certified_from), ..self.clone() }
+    }
+
+    /// Returns true if this is still the broker that has sent a message, and no revocation since then can have hit it.
+    pub(crate) fn has_spared(&self, sender: &Self) -> bool {
+        self.name == sender.name
+            && self.revoked_before <= sender.revoked_before
+            && self.revoked_serials == sender.revoked_serials
+    }
 }
 
 #[cfg(test)]
@@ -70,6 +83,13 @@ mod tests {
     fn by_date(region: &str, agent: Option<&str>) -> Revocation {
         let agent = agent.map(|agent| Label::parse(agent).unwrap());
         Revocation::IssuedBefore { region: Label::parse(region).unwrap(), agent, before: UnixTime(7) }
+    }
+
+    #[test]
+    fn a_revocation_of_dates_before_all_certificates_spares_the_sender() {
+        let broker = |revoked_before| SiteBroker { name: "plant/b1".to_owned(), revoked_before, revoked_serials: None };
+        let sender = broker(None).as_sender(Some(100));
+        assert_eq!([None, Some(100), Some(101)].map(|before| broker(before).has_spared(&sender)), [true, true, false]);
     }
 
     #[test]

@@ -61,6 +61,16 @@ fn the_error_of_a_command_has_a_priority_only_in_the_journal() {
     command.stderr(journal).status().unwrap();
     let log = std::fs::read_to_string(machine.path("journal")).unwrap();
     assert!(log.starts_with("<3>error: ") && log.contains("\n<4>hint: "), "{log}");
+
+    let journal = File::create(machine.path("journal")).unwrap();
+    machine
+        .command(&["run", "--mistyped"])
+        .env("JOURNAL_STREAM", stream_of(&journal))
+        .stderr(journal)
+        .status()
+        .unwrap();
+    let log = std::fs::read_to_string(machine.path("journal")).unwrap();
+    assert!(log.contains("--mistyped") && log.lines().all(|line| line.starts_with("<3>")), "{log}");
 }
 
 /// Returns the standard error of an ordinary user's command, after `setup` has run in an empty `/var/lib`.

@@ -190,7 +190,10 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
 
 fn planned_traffic() -> TrafficByEnd {
     let end = |edge: &str, broker: &str, rate_bits_per_s: Option<u64>, tenant_rate_bits_per_s: Option<u64>, metric| {
-        ((label(edge), node(broker)), EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric })
+        (
+            (label(edge), node(broker)),
+            EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained: false },
+        )
     };
     TrafficByEnd::from([
         end("hub-east", "east/broker", Some(800 * MBIT), Some(700 * MBIT), 0),

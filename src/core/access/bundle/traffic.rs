@@ -1,16 +1,19 @@
 //! Records the rates and metrics that the plan sets for edges.
 //!
 //! The head of the bundle has no room for further fields, so each tenant's section has the settings of its own edges.
-//! The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`.
+//! The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`. The line of a drained
+//! broker ends with `drained`, and its metric includes [`DRAIN_METRIC`], so that release 0.10.0 drains it too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::lines::lower;
 use super::{Bundle, EDGE_TRAFFIC, Extension, Section};
-use crate::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
+use crate::limits::{DRAIN_METRIC, EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use crate::name::{Label, NodeId};
 use crate::text::BitRate;
+
+const DRAINED: &str = "drained";
 
 /// Traffic settings by the name of the edge and the sending broker.
 pub type TrafficByEnd = BTreeMap<(Label, NodeId), EdgeTraffic>;
@@ -24,6 +27,8 @@ pub struct EdgeTraffic {
     pub tenant_rate_bits_per_s: Option<u64>,
     /// Addition to the measured cost of the edge.
     pub metric: u32,
+    /// True if routes should avoid the broker.
+    pub is_drained: bool,
 }
 
 impl EdgeTraffic {
@@ -34,6 +39,7 @@ impl EdgeTraffic {
             rate_bits_per_s: lower(self.rate_bits_per_s, other.rate_bits_per_s),
             tenant_rate_bits_per_s: lower(self.tenant_rate_bits_per_s, other.tenant_rate_bits_per_s),
             metric: self.metric.max(other.metric),
+            is_drained: self.is_drained || other.is_drained,
         }
     }
 }
@@ -49,6 +55,9 @@ impl fmt::Display for EdgeTraffic {
         }
         if self.metric > 0 {
             write!(f, ", metric {}", self.metric)?;
+        }
+        if self.is_drained {
+            write!(f, ", drained")?;
         }
         Ok(())
     }
@@ -93,6 +102,9 @@ impl Bundle {
 fn encode(edge: &Label, broker: &NodeId, traffic: &EdgeTraffic) -> String {
     let rate = traffic.rate_bits_per_s.unwrap_or(0);
     let tenant_rate = traffic.tenant_rate_bits_per_s.unwrap_or(0);
+    if traffic.is_drained {
+        return format!("{edge} {broker} {rate} {tenant_rate} {} {DRAINED}", traffic.metric + DRAIN_METRIC);
+    }
     format!("{edge} {broker} {rate} {tenant_rate} {}", traffic.metric)
 }
 
@@ -108,8 +120,10 @@ fn decode(line: &str) -> Option<((Label, NodeId), EdgeTraffic)> {
     let broker = NodeId::parse(fields.next()?).ok()?;
     let rate_bits_per_s = limit(fields.next()?.parse().ok()?);
     let tenant_rate_bits_per_s = limit(fields.next()?.parse().ok()?);
-    let metric = fields.next()?.parse().ok()?;
-    Some(((edge, broker), EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric }))
+    let sum: u32 = fields.next()?.parse().ok()?;
+    let is_drained = fields.next() == Some(DRAINED);
+    let metric = if is_drained { sum.saturating_sub(DRAIN_METRIC) } else { sum };
+    Some(((edge, broker), EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained }))
 }
 
 #[cfg(test)]
@@ -117,7 +131,8 @@ mod tests {
     use super::*;
     use crate::fixtures::{label, node, section};
 
-    const SLOW: EdgeTraffic = EdgeTraffic { rate_bits_per_s: Some(64_000), tenant_rate_bits_per_s: None, metric: 2 };
+    const SLOW: EdgeTraffic =
+        EdgeTraffic { rate_bits_per_s: Some(64_000), tenant_rate_bits_per_s: None, metric: 2, is_drained: false };
 
     #[test]
     fn a_section_has_only_the_settings_of_its_own_edges() {
@@ -137,8 +152,21 @@ mod tests {
     }
 
     #[test]
+    fn a_drain_is_a_high_metric_for_earlier_releases() {
+        let drained = EdgeTraffic { is_drained: true, ..SLOW };
+        let line = encode(&label("e"), &node("r/a"), &drained);
+        assert_eq!(line, "e r/a 64000 0 100002 drained");
+        assert_eq!(decode(&line).unwrap().1, drained);
+    }
+
+    #[test]
     fn the_lower_rates_and_the_higher_metric_win() {
-        let other = EdgeTraffic { rate_bits_per_s: Some(90_000), tenant_rate_bits_per_s: Some(70_000), metric: 5 };
+        let other = EdgeTraffic {
+            rate_bits_per_s: Some(90_000),
+            tenant_rate_bits_per_s: Some(70_000),
+            metric: 5,
+            is_drained: true,
+        };
         let expected = EdgeTraffic { rate_bits_per_s: Some(64_000), ..other };
         assert_eq!([SLOW.stricter(other), other.stricter(SLOW)], [expected; 2]);
     }

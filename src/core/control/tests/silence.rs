@@ -37,15 +37,17 @@ fn either_end_leads_all_routes_around_a_silent_edge_until_it_answers() {
 }
 
 #[test]
-fn routes_leave_a_stalling_edge_at_once_and_return_at_most_once_in_the_hold_time() {
+fn routes_leave_a_stalling_edge_at_once_and_it_is_announced_again_at_most_once_in_the_hold_time() {
     let mut world = World::ring();
     world.subscriber(2, "tenantA", "x");
     let mut returns = Vec::new();
     for second in 0..12 {
         world.tick_topologies(second);
-        if world.next_edges(3, "tenantA") == ["b-c"] {
+        if !world.nodes[3].topology_mut().is_avoided(EdgeKey(B_C)) {
             returns.push(second);
         }
+        // From the second silence on, the edge returns with a penalty.
+        assert_eq!(world.next_edges(3, "tenantA"), [if second < 2 { "b-c" } else { "a-c" }]);
         [2, 3].into_iter().for_each(|end| world.set_silent(end, B_C, true));
         assert_eq!(world.next_edges(3, "tenantA"), ["a-c"]);
         [2, 3].into_iter().for_each(|end| world.set_silent(end, B_C, false));

@@ -331,6 +331,12 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.targets.get(&broker).and_then(lag).unwrap_or_default()
     }
 
+    /// Returns the round trip to a target without queues, in milliseconds.
+    #[must_use]
+    pub fn idle_round_trip_ms(&self, broker: BrokerIndex) -> u64 {
+        self.targets.get(&broker).map_or(0, |target| target.idle_round_trip_micros() / 1_000)
+    }
+
     /// Returns true if a copy that was accepted until the time `until` has yet to be sent to a reachable target.
     #[must_use]
     pub fn holds_back(&self, until: Time) -> bool {

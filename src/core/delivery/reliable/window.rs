@@ -135,6 +135,11 @@ impl Window {
         self.smooth(micros);
     }
 
+    /// Returns the least round trip on the present route, or `u64::MAX` before the first one.
+    pub(crate) const fn least_micros(&self) -> u64 {
+        self.least_micros
+    }
+
     /// Adds the round-trip time of a message or a probe to the estimate for the timeout.
     pub(crate) const fn smooth(&mut self, micros: u64) {
         match self.smoothed_micros {

@@ -9,9 +9,7 @@ use super::{
     Consent, Digest, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge,
     Patience, Topology,
 };
-use crate::limits::{
-    LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_COST_MICROS, LINK_DIGEST_MS, LINK_REVIEW_MS, LINK_RTTS, TUNNEL_METRIC,
-};
+use crate::limits::{LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_DIGEST_MS, LINK_REVIEW_MS};
 use crate::mesh::edge::{EdgeKey, Pace};
 use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
@@ -43,6 +41,7 @@ impl Topology {
 
     /// Notes that a bridge came up on an edge of this broker.
     pub fn edge_up(&mut self, key: EdgeKey) {
+        self.update_metric(key);
         let own_key = self.keys.get(&self.own).cloned();
         let comparison = self.comparison(false);
         let Some(proposed) = self.next_epoch(key) else { return };
@@ -54,13 +53,13 @@ impl Topology {
         own.patience = Patience::new(own.pace);
         own.epoch = None;
         own.proposed = proposed;
-        own.rtts.clear();
+        own.quality.restart();
         own.inventory.clear();
         own.has_compared = false;
         own.up_since = self.ticked;
         own.dirty.clear();
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
-        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric() }));
+        own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric }));
         own.messages.extend(comparison);
         self.introduce_homes(key);
         self.changes.edges = true;
@@ -79,16 +78,6 @@ impl Topology {
         self.contradict(place);
     }
 
-    /// Notes the round-trip time of an edge of this broker.
-    pub fn measured(&mut self, key: EdgeKey, rtt_micros: u64) {
-        if let Some(own) = self.own_edges.get_mut(&key) {
-            if own.rtts.len() >= LINK_RTTS {
-                own.rtts.pop_front();
-            }
-            own.rtts.push_back(rtt_micros);
-        }
-    }
-
     /// Does periodic work: checks certificates, announces changed costs, proposes epochs again, and compares digests
     /// with neighbours. Must be called about once a second. `unix_ms` is the wall clock in milliseconds since 1970.
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
@@ -101,6 +90,8 @@ impl Topology {
         }
         let keys: Vec<EdgeKey> = self.own_edges.iter().filter(|(_, own)| own.up).map(|(key, _)| *key).collect();
         for key in keys {
+            self.update_metric(key);
+            self.tell_load(key);
             self.announce_cost(key, now);
             self.avoid_if_silent(key);
             self.propose_again(key);
@@ -141,6 +132,12 @@ impl Topology {
         match message {
             NeighbourMessage::Propose { epoch, metric } => self.on_propose(key, epoch, metric),
             NeighbourMessage::Agree { epoch, end } => self.on_agree(key, epoch, end),
+            NeighbourMessage::Load(load) => {
+                if let Some(own) = self.own_edges.get_mut(&key) {
+                    own.quality.peer_load = load;
+                }
+                Ok(())
+            }
             // Other code handles this message.
             NeighbourMessage::Presence { .. } => Ok(()),
             NeighbourMessage::Inventory { hashes } => {
@@ -246,14 +243,16 @@ impl Topology {
     /// Announces a changed cost, if this is the lesser end, the difference is more than jitter, and the last
     /// announcement is old enough.
     fn announce_cost(&mut self, key: EdgeKey, now: Time) {
-        let has_basis = |own: &&OwnEdge| own.has_new_metric || own.rtts.len() >= LINK_RTTS / 2;
+        let has_basis = |own: &&OwnEdge| own.has_new_metric || own.quality.distance.is_measured();
         let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0).filter(has_basis) else { return };
         let place = own.place;
         let announced = own.cost_announced;
         let cost = own.cost();
+        let metric = own.metric.max(own.peer_metric);
         let state = self.edges.get(place).and_then(|edge| edge.state.clone());
         let Some(LinkState::Up { epoch, revision, cost: known, ends: [_, theirs] }) = state else { return };
-        let exceeds_jitter = cost.abs_diff(known) > 1 && u64::from(cost.abs_diff(known)) * 4 > u64::from(known);
+        // Jitter is a part of the distance. A high metric must not hide a longer path.
+        let exceeds_jitter = cost.abs_diff(known) > 1.max(known.saturating_sub(metric) / 4);
         let differs = exceeds_jitter || (own.has_new_metric && cost != known);
         let rests = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
         if own.epoch != Some(epoch) || !differs || rests {
@@ -281,7 +280,7 @@ impl Topology {
         if is_up {
             return;
         }
-        let has_waited = own.patience.tick(own.rtts.back().copied().unwrap_or(0));
+        let has_waited = own.patience.tick(own.quality.distance.last_micros());
         if !(is_over || has_waited) || self.is_held(key) {
             return;
         }
@@ -290,35 +289,8 @@ impl Topology {
             own.proposed = proposed;
             own.epoch = Some(proposed);
             own.patience.note_proposal();
-            let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric() };
+            let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric };
             own.messages.push(LinkMessage::Neighbour(message));
         }
-    }
-}
-
-impl OwnEdge {
-    /// Sets the configured metric. The peer learns of a change from a repeated proposal, which keeps the epoch and so the routes.
-    pub(super) fn set_metric(&mut self, metric: u32) {
-        if std::mem::replace(&mut self.metric, metric) == metric || !self.up {
-            return;
-        }
-        self.has_new_metric = true;
-        let message = NeighbourMessage::Propose { epoch: self.proposed, metric: self.metric() };
-        self.messages.push(LinkMessage::Neighbour(message));
-    }
-
-    /// Returns the configured metric, with the addition for a tunnel.
-    const fn metric(&self) -> u32 {
-        self.metric.saturating_add(if self.is_tunnelled { TUNNEL_METRIC } else { 0 })
-    }
-
-    /// Returns the cost of the edge: one for the hop, one for every [`LINK_COST_MICROS`] of the distance, and the metric. The
-    /// distance is the least of the last round-trip times, once there are some: the time on the path, without the delays of a busy
-    /// machine.
-    fn cost(&self) -> u32 {
-        let rtts = Some(&self.rtts).filter(|rtts| rtts.len() >= LINK_RTTS / 2);
-        let distance = rtts.and_then(|rtts| rtts.iter().min()).map_or(0, |micros| micros / LINK_COST_MICROS);
-        let distance = u32::try_from(distance).unwrap_or(LINK_COST_MAX);
-        1u32.saturating_add(distance).saturating_add(self.metric().max(self.peer_metric)).min(LINK_COST_MAX)
     }
 }

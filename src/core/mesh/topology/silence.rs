@@ -12,7 +12,13 @@ use crate::mesh::routes::{self, RouteEdge};
 impl Topology {
     /// Notes that the peer of an edge of this broker has fallen silent, or answers again.
     pub fn set_silent(&mut self, key: EdgeKey, is_silent: bool) {
+        if is_silent {
+            self.note_failure(key);
+        }
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return };
+        if own.is_silent && !is_silent {
+            own.end_silence(self.ticked);
+        }
         own.is_silent = is_silent;
         own.seeks_detour = true;
         self.avoid_if_silent(key);

@@ -7,7 +7,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::fake_link_crypto::{FakeLinkCrypto, RevokedCertificates};
 use crate::fixtures::{head, label, node};
+use crate::mesh::cost::PathReport;
 
+mod costs;
 mod home;
 mod hub;
 mod notice;
@@ -60,7 +62,7 @@ impl Mesh {
         let crypto = Box::new(FakeLinkCrypto { serial, revoked, ..crypto });
         let mut node = Topology::new(&self.head, index, self.incarnations[n], Arc::clone(&self.brokers), crypto);
         for (i, edge) in self.edges.iter().enumerate().filter(|(_, edge)| edge.contains(&n)) {
-            assert!(node.add_own(key(i), &label(&format!("e{i}")), 0), "{edge:?}");
+            assert!(node.add_own(key(i), &label(&format!("e{i}")), StatedCost::default()), "{edge:?}");
         }
         self.nodes[n] = Some(node);
     }
@@ -253,7 +255,7 @@ fn costs_follow_measurements_but_not_jitter() {
     let cost = |mesh: &Mesh, n: usize| mesh.nodes[n].as_ref().unwrap().edges().next().unwrap().2;
     let once = |mesh: &mut Mesh, rtt_millis: u64| {
         for end in mesh.edges[0] {
-            mesh.node(end).measured(key(0), rtt_millis * 1000);
+            mesh.node(end).measured(key(0), round_trip(rtt_millis * 1000));
         }
     };
     let measure = |mesh: &mut Mesh, rtt_millis: u64, at: u64| {
@@ -284,7 +286,7 @@ fn costs_follow_measurements_but_not_jitter() {
 fn metrics_of_both_sides_count() {
     let mut mesh = Mesh::new(2, &[[0, 1]]);
     for (n, metric) in [(0, 3), (1, 9)] {
-        mesh.node(n).add_own(key(0), &label("e0"), metric);
+        mesh.node(n).add_own(key(0), &label("e0"), StatedCost::of_metric(metric));
     }
     mesh.set(0, true);
     mesh.run_until_idle();
@@ -296,16 +298,20 @@ fn a_changed_metric_of_either_side_counts_without_a_new_epoch() {
     let mut mesh = Mesh::new(3, &[[0, 1], [1, 2]]);
     (0..2).for_each(|edge| mesh.set(edge, true));
     mesh.converge();
-    (0..crate::limits::LINK_RTTS).for_each(|_| mesh.node(0).measured(key(0), 100));
+    (0..crate::limits::LINK_RTTS).for_each(|_| mesh.node(0).measured(key(0), round_trip(100)));
     let epoch = mesh.node(0).own_edges[&key(0)].epoch;
     for (step, (end, metric, cost)) in (1..).zip([(0, 1, 2), (1, 100, 101), (1, 99, 100), (1, 0, 2), (0, 0, 1)]) {
-        mesh.node(end).add_own(key(0), &label("e0"), metric);
+        mesh.node(end).add_own(key(0), &label("e0"), StatedCost::of_metric(metric));
         mesh.run_until_idle();
         mesh.pass(step * crate::limits::LINK_COST_HOLD_MS);
         assert_eq!(mesh.node(2).edges().next().unwrap().2, Some(cost), "metric {metric} at end {end}");
     }
     assert_eq!(mesh.node(0).own_edges[&key(0)].epoch, epoch);
     mesh.check();
+}
+
+fn round_trip(rtt_micros: u64) -> PathReport {
+    PathReport { rtt_micros, ..PathReport::default() }
 }
 
 /// Returns the signature of a broker in its first incarnation.

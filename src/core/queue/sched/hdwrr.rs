@@ -359,6 +359,13 @@ impl Hdwrr {
         self.flows.get(&tenant).map_or(0, |flow| flow.lanes.lane(class).bytes())
     }
 
+    /// Returns the least time for which a frame that enters a lane now will wait, in milliseconds. It is zero without a stated rate.
+    #[must_use]
+    pub fn lane_delay_ms_min(&self, tenant: TenantKey, class: Class) -> u64 {
+        let Some(bytes_per_s) = self.shaped_rate() else { return 0 };
+        1000 * self.lane_backlog(tenant, class) as u64 / bytes_per_s.max(1)
+    }
+
     /// Returns true while publishers of a tenant must wait for its `live` lane here.
     #[must_use]
     pub fn slows_publishers(&self, tenant: TenantKey, now: Time) -> bool {

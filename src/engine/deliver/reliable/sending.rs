@@ -50,7 +50,7 @@ impl Retransmitter<'_> {
     fn route(&self, broker: BrokerIndex) -> Option<Route> {
         let table = self.tenant.table();
         let way = way(self.shared, table.routes(), self.tenant.key(), broker)?;
-        Some(Route { way, round_trip_ms: table.routes().hop(broker)?.round_trip_ms() })
+        Some(Route { way, round_trip_ms: table.routes().hop(broker)?.round_trip_ms_max() })
     }
 
     fn carry_out(&mut self, flow: &Flow, due: Due<Arc<StoredMessage>>) {

@@ -56,8 +56,18 @@ pub(super) struct Entry {
     pub(super) is_repeat: bool,
     /// True if its packet id comes from its sequence, and the store keeps it until the client has answered.
     pub(super) has_packet_id: bool,
-    /// True for a retained value that the store has read for a new subscription.
-    pub(super) is_initial_value: bool,
+    pub(super) kind: EntryKind,
+}
+
+/// Origin of an entry of the session store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EntryKind {
+    /// A client has published it.
+    Message,
+    /// A retained value that the store has read for a new subscription.
+    InitialValue,
+    /// Any other value from a store's table, such as the home's for a site.
+    Value,
 }
 
 /// State that the session store keeps for a delivery.

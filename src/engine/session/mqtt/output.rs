@@ -19,10 +19,10 @@ use glocal_wire::mqtt::{Qos, names};
 use glocal_wire::nats::header_value;
 
 use super::end::MqttEnd;
-use super::outbox::Arrival;
+use super::outbox::{Arrival, EntryKind};
 use super::site_states::{self, Notification, is_site_state};
 use super::state::{Phase, State};
-use super::store::{arrival_of, record_of};
+use super::store::{arrival_of, published_at, record_of};
 use crate::deliver::transit;
 use crate::limits::{WORK_DECISION, WORK_KEPT, WORK_OPERATION, WORK_SESSION_COPY};
 use crate::message::asked::Asked;
@@ -299,11 +299,11 @@ impl State {
     #[inline]
     fn note_value(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
         let Some(recent) = &mut self.recent else { return true };
-        if arrival.entry.is_some_and(|entry| entry.is_initial_value) {
-            return !recent.is_superseded(record.name);
-        }
-        if Facts::read(record.headers).retain {
-            recent.note_live(record.name, arrival.at);
+        match arrival.entry.map_or(EntryKind::Message, |entry| entry.kind) {
+            EntryKind::InitialValue => return !recent.is_superseded(record.name),
+            EntryKind::Value => recent.note_stored(record.name, published_at(arrival), arrival.at),
+            EntryKind::Message if Facts::read(record.headers).retain => recent.note_live(record.name, arrival.at),
+            EntryKind::Message => {}
         }
         true
     }
@@ -322,9 +322,9 @@ impl State {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let name = message.name.as_bytes();
             let is_hidden = names::is_reserved(name) || is_site_state(name);
-            if !is_hidden && recent.lacks_live_copy(name) && may_read(&self.identity, name) {
-                recent.note_offered(name, turn.now);
-                let arrival = arrival_of(&value, turn.now);
+            let arrival = arrival_of(&value, turn.now);
+            if !is_hidden && recent.lacks(name, published_at(arrival)) && may_read(&self.identity, name) {
+                recent.note_stored(name, Time(0), turn.now);
                 self.client.tenant().counters().class(arrival.class).delivered.add(1);
                 self.send(&record_of(&value, &message, None), arrival, turn);
             }

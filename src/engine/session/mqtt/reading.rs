@@ -322,7 +322,7 @@ impl Reading {
     /// subscription has its message already.
     pub(super) fn is_superseded(&self, name: &str, recent: &Recent) -> bool {
         let Some(Answered { job, .. }) = self.pages.front() else { return false };
-        let may_be_known = job.reads > 0 && !recent.lacks_live_copy(name.as_bytes());
+        let may_be_known = job.reads > 0 && !recent.lacks(name.as_bytes(), Time(0));
         job.has_sent(name) || may_be_known || recent.has_changed(name.as_bytes(), job.began)
     }
 

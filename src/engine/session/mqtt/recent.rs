@@ -18,6 +18,9 @@ const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
 /// Time that an offered value waits for its live copy, in milliseconds.
 const MQTT_LIVE_COPY_WAIT_MS: u64 = 500;
 
+/// Error of the age of a value that has come from another store, in milliseconds. It lacks the time on the link, which varies.
+const MQTT_AGE_ERROR_MS: u64 = 100;
+
 /// Retained messages that have changed since a session's newest subscriptions began.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
@@ -36,8 +39,8 @@ pub(super) struct Recent {
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     at: Time,
-    /// False if the topic has had only offered values.
-    is_live: bool,
+    /// Time of its publication if it has come from the store's table, and `None` for a live copy.
+    published_at: Option<Time>,
 }
 
 impl Recent {
@@ -50,12 +53,13 @@ impl Recent {
 
     /// Notes a live message with the retain flag.
     pub(super) fn note_live(&mut self, name: &[u8], at: Time) {
-        self.note(name, Seen { at, is_live: true });
+        self.note(name, Seen { at, published_at: None });
     }
 
-    /// Notes that the client has got an offered value.
-    pub(super) fn note_offered(&mut self, name: &[u8], at: Time) {
-        self.note(name, Seen { at, is_live: false });
+    /// Notes that the client has got a value from the store's table. It may be older than a live copy before it, so offers that were
+    /// published since `published_at` count again.
+    pub(super) fn note_stored(&mut self, name: &[u8], published_at: Time, at: Time) {
+        self.note(name, Seen { at, published_at: Some(published_at) });
     }
 
     fn note(&mut self, name: &[u8], seen: Seen) {
@@ -78,9 +82,11 @@ impl Recent {
         self.has_changed(name, self.subscribed_at)
     }
 
-    /// Returns true if live copies of a topic are known not to have come.
-    pub(super) fn lacks_live_copy(&self, name: &[u8]) -> bool {
-        !self.is_full() && !self.topics.get(&key(name)).is_some_and(|seen| seen.is_live)
+    /// Returns true if the client is known to have neither a live copy of a topic, nor a later value than one from this time.
+    pub(super) fn lacks(&self, name: &[u8], published_at: Time) -> bool {
+        let latest = published_at.plus_millis(MQTT_AGE_ERROR_MS);
+        let is_older = |seen: &Seen| seen.published_at.is_some_and(|at| at <= latest);
+        !self.is_full() && self.topics.get(&key(name)).is_none_or(is_older)
     }
 
     /// Keeps a value that the store has offered. Returns false if the waiting values exceed `room_bytes`.

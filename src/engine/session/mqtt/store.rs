@@ -20,7 +20,7 @@ use glocal_wire::mqtt::{Code, Qos, Step, encode, names};
 
 use super::attachment::{Attached, Stored};
 use super::end::{MqttEnd, Refusal};
-use super::outbox::{Arrival, Entry};
+use super::outbox::{Arrival, Entry, EntryKind};
 use super::overlap::Overlap;
 use super::state::{Phase, State};
 use crate::limits::{MQTT_REPEAT_MS_MAX, WORK_SESSION_COPY};
@@ -41,6 +41,11 @@ pub(super) fn record_of<'d>(delivery: &'d Delivery, message: &Message<'d>, heade
         headers: headers.unwrap_or(message.headers),
         payload: message.payload,
     }
+}
+
+/// Returns the time at which a message was published.
+pub(super) const fn published_at(arrival: Arrival) -> Time {
+    Time(arrival.at.0.saturating_sub(arrival.age_ms.saturating_mul(1000)))
 }
 
 /// Returns the class and the age of a delivery.
@@ -317,13 +322,12 @@ impl State {
         let id = message.map_or(0, |message| message.id);
         // A value from the table has no connection as its writer.
         let is_value = message.is_some_and(|message| message.writer == Some(Writer::default()));
-        let entry = Entry {
-            seq,
-            id,
-            is_repeat,
-            has_packet_id: self.store.is_persistent && qos != Qos::Zero,
-            is_initial_value: is_value && delivery.is_initial && !is_repeat,
+        let kind = match is_value {
+            true if delivery.is_initial && !is_repeat => EntryKind::InitialValue,
+            true => EntryKind::Value,
+            false => EntryKind::Message,
         };
+        let entry = Entry { seq, id, is_repeat, has_packet_id: self.store.is_persistent && qos != Qos::Zero, kind };
         let Some(message) = message.filter(|message| !names::is_reserved(message.name.as_bytes())) else {
             return self.outbox.give_up(entry, qos);
         };
@@ -339,8 +343,8 @@ impl State {
     /// Keeps a retained value for a new subscription, until its live copy has had the time to arrive.
     fn on_value(&mut self, value: Delivery, now: Time) {
         let room_bytes = self.client.tenant().memory().room();
-        let (Some(recent), Some(message)) = (&mut self.recent, Message::decode(&value.message)) else { return };
-        if recent.lacks_live_copy(message.name.as_bytes()) && !recent.offer(value, room_bytes, now) {
+        let Some(recent) = &mut self.recent else { return };
+        if !recent.offer(value, room_bytes, now) {
             self.count_not_retained(1);
         }
     }

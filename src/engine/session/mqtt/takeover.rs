@@ -86,7 +86,7 @@ impl State {
         // The will of a distant session must arrive before the first message of this one, too.
         let table = self.client.tenant().table();
         let hops = brokers.iter().filter_map(|broker| table.routes().hop(*broker));
-        let round_trip_ms = hops.map(Hop::round_trip_ms).max().unwrap_or(0).min(MQTT_TAKEOVER_ROUND_TRIP_MS_MAX);
+        let round_trip_ms = hops.map(Hop::round_trip_ms_max).max().unwrap_or(0).min(MQTT_TAKEOVER_ROUND_TRIP_MS_MAX);
         Takeover::Asked { brokers, until: now.plus_millis(round_trip_ms + MQTT_TAKEOVER_MS_MAX) }
     }
 

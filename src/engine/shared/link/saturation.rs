@@ -26,6 +26,11 @@ impl Saturation {
         }
     }
 
+    /// Returns true one sample before a saturation begins, and during it.
+    pub(super) const fn is_building(&self) -> bool {
+        self.score >= SCORE_MIN - 1
+    }
+
     pub(super) const fn since(&self) -> Option<Time> {
         self.since
     }

@@ -33,6 +33,7 @@ impl Work<'_> {
             let leaves = self.leaves_of_administrators(before, section);
             hazards.extend(Protection::of(bundle, before, &leaves).hazards(&Protection::of(next, section, &leaves)));
         }
+        self.tell_of_costs(newest, next);
         let mut consent = self.options.consent.clone();
         consent.is_urgent |= revokes && newest.is_some();
         consent.check(hazards)

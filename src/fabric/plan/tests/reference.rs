@@ -66,6 +66,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Rate at which the broker may send on [the line that its edges share](../operate/lines.md). State 5 % less than \
           the line carries. Tenants then share the line by weight."],
         ["downlink_rate", "bit rate", "no limit", "The same for the rate at which the broker may receive on that line."],
+        ["drain", "boolean", "`false`",
+         "If true, routes [avoid the broker](../operate/routes.md#drain-a-relay), so that it can be stopped."],
         ["broker_port", NUMBER, "`32010`", "TCP port for native clients."],
         ["quic_port", NUMBER, "`32011`", "UDP port for native clients."],
         ["bridge_port", NUMBER, "`32010`", "UDP port for bridges from other brokers."],

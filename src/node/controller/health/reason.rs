@@ -37,6 +37,8 @@ catalogue! {
     BrokerCutOff in Broker;
     /// A broker is out of reach within its grace period.
     BrokerAway in Broker;
+    /// The repeated outages of a broker add up to more than its grace period.
+    BrokerUnsteady in Broker;
     /// A broker has not reported since the controller's start.
     BrokerAwaited in Broker;
     /// A broker has more problems than its report lists.
@@ -55,6 +57,14 @@ catalogue! {
     LineIgnored in Edge;
     /// Messages wait long for the acknowledgement of a reachable broker.
     PathSlow in Edge;
+    /// Routes avoid an edge that loses packets or fails repeatedly.
+    EdgePenalised in Edge;
+    /// A tenant has no path to brokers that are in reach.
+    PathMissing in Edge;
+    /// Routes take a metered edge, although an unmetered path is up.
+    RouteMetered in Edge;
+    /// A drained broker still relays.
+    DrainUnfinished in Edge;
     /// A neighbour has broken the protocol.
     BridgeFault in Edge;
     /// A site does not reach its tenant's home.

@@ -17,7 +17,7 @@ use crate::controller::clock::Skew;
 use crate::controller::health::Reason;
 use crate::edges::status::Failure;
 use crate::limits::PROBLEM_CONNECTING_MS;
-use crate::ops::protocol::status::{BundleStatus, Cell, Outlook};
+use crate::ops::protocol::status::{BundleStatus, Cell, Drain, Outlook};
 use crate::os::last_backup::LastBackup;
 use crate::os::restored_clock::RestoredClock;
 use crate::trust::ending::Certificates;
@@ -118,6 +118,42 @@ pub(crate) struct Mesh {
     pub(crate) far_edges: Vec<KnownEdge>,
     /// Brokers to which the plan has a path, but none that works.
     pub(crate) lost: BTreeSet<String>,
+    pub(crate) routing: Routing,
+}
+
+/// State of the routes.
+#[derive(Debug, Default)]
+pub(crate) struct Routing {
+    /// Own edges with a penalty.
+    pub(crate) penalised: Vec<KnownEdge>,
+    pub(crate) missing_paths: Vec<MissingPath>,
+    pub(crate) metered_routes: Vec<MeteredRoute>,
+    pub(crate) drain: Option<Drain>,
+}
+
+/// Brokers that are in reach, but not for a tenant to which the plan gives a path.
+#[derive(Debug)]
+pub(crate) struct MissingPath {
+    pub(crate) tenant: String,
+    pub(crate) brokers: Vec<String>,
+    /// Edge at which the path ends.
+    pub(crate) edge: String,
+    pub(crate) cause: String,
+    /// True if that edge is down, and false if it does not carry the tenant.
+    pub(crate) is_down: bool,
+    /// True if this broker's own configuration keeps the tenant off that edge.
+    pub(crate) is_excluded_here: bool,
+}
+
+/// Own metered edge that a route takes, although an unmetered path is up.
+#[derive(Debug)]
+pub(crate) struct MeteredRoute {
+    pub(crate) tenant: String,
+    pub(crate) edge: String,
+    /// Edges of the unmetered path.
+    pub(crate) unmetered: Vec<String>,
+    /// True if a stated rate, a penalty or a drain makes that path the costlier one.
+    pub(crate) is_displaced: bool,
 }
 
 /// Path to a reachable broker whose acknowledgements are late.

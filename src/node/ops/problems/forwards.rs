@@ -58,7 +58,8 @@ impl Forward<'_> {
             }
             None => return None,
         };
-        let state = self.says(if has_waited { "makes no progress" } else { "waits for its receiver" });
+        let is_unreadable = note.is_some_and(|note| note.cause == Cause::Unreadable);
+        let state = self.says(if has_waited || is_unreadable { "makes no progress" } else { "waits for its receiver" });
         let title = format!("{state}, with a backlog of {}", counted(self.queue.backlog.messages(), "message"));
         let step = self.owner.command("stream metrics", None);
         let problem = Problem::new(Level::critical_if(is_stalled), Reason::ForwardStalled, state, cause, step);
@@ -101,6 +102,10 @@ fn explain(note: Note) -> String {
         Cause::Unwritable => "its receiver is full, locked, read-only or overloaded",
         Cause::Table => "its table is missing or unsuitable, or its role lacks a privilege",
         Cause::Refused => "its receiver refuses messages",
+        Cause::Unreadable => {
+            "it may not read its next message. If that has a subject or topic that was removed from the stream, add it \
+             again until the backlog is gone, or delete the message"
+        }
     };
     let code = note.sqlstate.map(|code| format!(" (SQLSTATE {code})")).unwrap_or_default();
     format!("The forward reports that {cause}{code}.")

@@ -6,6 +6,7 @@ mod incidents;
 mod paths;
 mod publishers;
 mod remarks;
+mod routing;
 mod store;
 
 use std::sync::Arc;

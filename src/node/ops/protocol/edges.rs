@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::edges::cost::CostParts;
+
 /// Brokers of a tenant behind an edge that does not carry it further.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Unreachable {
@@ -107,6 +109,9 @@ pub struct Edge {
     pub connections: Vec<Connection>,
     /// Cost of the edge, as both ends have announced it; `null` if they have not.
     pub cost: Option<u32>,
+    /// Explanation of the cost, with the packet loss; absent before release 0.11.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost_parts: Option<CostParts>,
     /// Value that the plan or this side's configuration adds to the cost.
     pub metric: u32,
     /// Limit for the data that this side sends; absent without one.

@@ -82,6 +82,9 @@ pub struct Status {
     /// Sites that are known to have no MQTT message for this home, as `<tenant>/<site>`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drained_sites: Vec<String>,
+    /// State of the drain, if the plan drains this broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
     /// A line for each change that takes effect at the broker's next start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaits_restart: Vec<String>,
@@ -332,4 +335,13 @@ pub struct ClassCounts {
     pub dropped: u64,
     /// Code of each reason for drops, with their number.
     pub drops: Vec<(String, u64)>,
+}
+
+/// State of a broker that the plan drains for maintenance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// True if no route between other brokers passes through it any more.
+    pub may_stop: bool,
+    /// Tenants that have no other path.
+    pub in_transit: Vec<String>,
 }

@@ -54,10 +54,12 @@ fn edge(
     let globs = globs.filter(|glob| one.is_none_or(|tenant| glob.matches(tenant.id())));
     let link = context.shared.link(edge.key());
     let lanes = link.as_ref().map_or_else(Vec::new, |link| lanes(link, tenants));
+    let known = known.iter().find(|known| known.name == edge.name().as_str());
     Edge {
         connections: connections(context, status, tenants),
-        cost: known.iter().find(|k| k.name == edge.name().as_str()).and_then(|k| k.cost),
-        metric: edge.metric(),
+        cost: known.and_then(|known| known.cost),
+        cost_parts: known.and_then(|known| known.cost_parts),
+        metric: edge.stated_cost().metric,
         rate_bits_per_s: configured.and_then(|e| e.rate_bits_per_second),
         tenant_rate_bits_per_s: configured.and_then(|e| e.tenant_rate_bits_per_second),
         shares: shares(context, edge, one.map(|tenant| tenant.key())),

@@ -68,6 +68,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         device_advice: facts.texts(&[Reason::FarTopics]),
         failing_devices: facts.texts(&[Reason::DeviceFailing]),
         drained_sites: fresh.map(drained_sites).unwrap_or_default(),
+        drain: facts.mesh.routing.drain.clone(),
         waiting_copies: fresh.map(waiting_copies),
         bundle: BundleStatus { revocations, ..facts.bundle? },
         certificate: facts.certificate.map(|certificate| certificate.remark),

@@ -41,15 +41,27 @@ pub(super) struct Scenario {
 impl Scenario {
     /// Starts the brokers, with one tenant for each weight.
     pub(super) fn new(links: &[Link], weights: &[u32], random: Random) -> Result<Self, Violation> {
+        Self::with_stated_rates(links, &[], weights, random)
+    }
+
+    /// Works as [`Self::new`]. The plan states the rates of the edges with these numbers.
+    pub(super) fn with_stated_rates(
+        links: &[Link],
+        stated: &[usize],
+        weights: &[u32],
+        random: Random,
+    ) -> Result<Self, Violation> {
         let ends: Vec<Ends> = links.iter().map(|link| link.ends).collect();
         let mut plan = Plan::fixed(&ends, weights);
         for (edge, link) in plan.edges.iter_mut().zip(links) {
             edge.delay_micros = link.round_trip_micros / 2;
-            // A real bridge adds its measured round-trip time to the cost of its edge.
-            edge.metrics = [u32::try_from(link.round_trip_micros / 1000).unwrap(); 2];
+        }
+        for &edge in stated {
+            plan.edges[edge].stated_bits_per_s = links[edge].kbits.into_iter().min().map(|kbits| 1000 * kbits as u64);
         }
         plan.measure();
         let mut world = World::of(plan, random)?;
+        world.is_measured = true;
         for (edge, link) in links.iter().enumerate() {
             world.set_rates(edge, link.kbits);
         }

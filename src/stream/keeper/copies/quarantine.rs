@@ -59,7 +59,7 @@ impl Copies<'_> {
             stream: id.stream.0,
             origin: source.row.origin.stream.clone(),
             site: site.to_owned(),
-            broker: self.sites().brokers.get(site).cloned(),
+            broker: self.sites().brokers.get(site).map(|broker| broker.as_sender(self.sites().certified_from)),
         };
         // One scan finds the used capacity, and a second one the quarantine.
         self.visit(2 * self.catalog().quarantined.len());

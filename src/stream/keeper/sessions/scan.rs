@@ -285,6 +285,8 @@ impl Sessions {
                 audience: Audience::Value,
                 is_own: false,
             };
+            // A connected client gets the entry within the offer, so the mark must come first.
+            self.clients.entry(number).and_modify(|client| client.scanned_until = u64::MAX);
             self.offer(keeper, number, &[id], offer);
         }
         self.limit_queues(keeper);

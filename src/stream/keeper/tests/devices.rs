@@ -68,6 +68,8 @@ pub(super) struct Device {
     pub(super) was_present: bool,
     /// Names and payloads that the client has passed to its application.
     pub(super) received: Vec<(String, String)>,
+    /// Number of its deliveries that were marked as read for a new subscription.
+    pub(super) initial_values: usize,
     /// Retained values that the store has offered outside the queue.
     pub(super) offered: Vec<(String, String)>,
     /// Packet ids of deliveries with QoS 2 that are not released.
@@ -134,7 +136,8 @@ impl Device {
         }
     }
 
-    fn receive(&mut self, Delivery { seq, qos, message, .. }: &Delivery) {
+    fn receive(&mut self, Delivery { seq, qos, message, is_initial, .. }: &Delivery) {
+        self.initial_values += usize::from(*is_initial);
         let message = Message::decode(message).unwrap();
         if *qos < 2 || self.held.insert(packet_id(*seq)) {
             self.received.push((message.name.to_owned(), String::from_utf8(message.payload.to_vec()).unwrap()));

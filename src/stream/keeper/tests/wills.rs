@@ -401,3 +401,12 @@ fn only_a_new_subscription_is_offered_the_values_of_a_broker_without_a_store() {
     assert_eq!(devices.all[new].offered, wanted);
     assert!(old.iter().all(|viewer| devices.all[*viewer].offered.is_empty()));
 }
+
+#[test]
+fn only_the_value_that_a_new_subscription_reads_is_marked_as_initial() {
+    let (mut devices, _) = Devices::watched();
+    devices.say_at_broker((1, 0), 10, "online");
+    let new = [HOME, PLANT].map(|store| devices.add_subscriber("late", store, "status.>", 1));
+    devices.say_at_broker((1, 0), 20, "busy");
+    assert_eq!(new.map(|viewer| devices.all[viewer].initial_values), [1; 2]);
+}

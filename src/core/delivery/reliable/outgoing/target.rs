@@ -158,7 +158,7 @@ impl Target {
         }
         self.delivered = self.delivered.wrapping_add(freed_bytes);
         let delivered = self.delivered.wrapping_sub(delivered_before);
-        if self.flight_limit.measured(delivered, micros, self.route_micros) {
+        if self.flight_limit.measured(delivered, micros, self.idle_round_trip_micros()) {
             self.window.shrink(freed_bytes, self.flight_limit.bytes());
         } else {
             self.window.acknowledged(freed_bytes, was_window_used);
@@ -224,6 +224,12 @@ impl Target {
         self.rewind(at);
         self.flight_limit.overflowed(self.flight);
         self.not_before = resumes_at;
+    }
+
+    /// Returns the round trip without queues. The route's cost and the least measurement are both upper bounds for it: the first
+    /// includes metrics, and the second may include the queues of other senders.
+    pub(super) fn idle_round_trip_micros(&self) -> u64 {
+        self.route_micros.min(self.window.least_micros())
     }
 
     /// Adopts the current route, and checks if copies must be given up.

@@ -86,7 +86,7 @@ fn a_calm_edge_comes_up_although_each_answer_takes_five_seconds() {
 fn a_saturated_edge_comes_up_although_its_round_trip_takes_five_seconds() {
     let mut mesh = Mesh::new(2, &[[0, 1]]);
     mesh.set(0, true);
-    (0..2).for_each(|end| mesh.node(end).measured(key(0), 5_000_000));
+    (0..2).for_each(|end| mesh.node(end).measured(key(0), round_trip(5_000_000)));
     comes_up_with_late_answers(mesh);
 }
 

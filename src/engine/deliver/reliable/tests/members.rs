@@ -111,3 +111,25 @@ fn jobs_avoid_a_silent_or_congested_edge() {
         assert_eq!(counts(&mut members), [1, 101], "{is_silent}");
     }
 }
+
+#[test]
+fn a_burst_of_jobs_gives_a_slow_edge_only_what_it_sends_in_time() {
+    let mut line = Line::new();
+    let mut alice = line.client(G, "alice");
+    alice.send(&mut line.nodes[G], &publish(Some(Class::Live), None, "before", "", b""));
+    line.carry();
+    let mut members = [A, B].map(|at| {
+        let mut member = line.client(at, "member");
+        line.say(at, &mut member, in_group(1, "x.>", "crew"));
+        member
+    });
+    let set_rate =
+        |line: &Line, bucket| line.nodes[G].link(0).inbox().with(|lanes| lanes.sched_mut().set_shaper(bucket));
+    set_rate(&line, Some(glocal_core::quota::rate::TokenBucket::new(32_000, 100, line.now)));
+
+    let job = publish(Some(Class::Live), None, "x.y", "", &[0; 1_000]);
+    (0..100).for_each(|_| alice.feed_at(&mut line.nodes[G], &job, line.now).unwrap());
+    set_rate(&line, None);
+    line.carry();
+    assert_eq!(counts(&mut members), [8, 92]);
+}

@@ -25,6 +25,7 @@ pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
         slow_paths: super::paths::slow(view, edges),
         far_edges: edges.iter().filter(|edge| edge.cost.is_none()).filter(is_far).cloned().collect(),
         lost: lost(&node, edges),
+        routing: super::routing::routing(view, edges, &reached),
     }
 }
 
@@ -104,7 +105,12 @@ mod tests {
 
     #[test]
     fn brokers_behind_an_edge_that_is_down_are_not_reachable() {
-        let edge = |ends: [&str; 2], cost| KnownEdge { name: ends.concat(), ends: ends.map(str::to_owned), cost };
+        let edge = |ends: [&str; 2], cost| KnownEdge {
+            name: ends.concat(),
+            ends: ends.map(str::to_owned),
+            cost,
+            cost_parts: None,
+        };
         let edges = [
             edge(["a", "b"], Some(1)),
             edge(["c", "b"], Some(1)),

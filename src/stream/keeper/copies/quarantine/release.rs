@@ -44,7 +44,11 @@ impl CopiesView<'_> {
         if !self.sites.has(&held.site) {
             return Err(refusal("the site was removed"));
         }
-        if self.sites.brokers.get(&held.site) != held.broker.as_ref() {
+        let is_same_sender = match (self.sites.brokers.get(&held.site), &held.broker) {
+            (Some(present), Some(sender)) => present.has_spared(sender),
+            (present, sender) => present == sender.as_ref(),
+        };
+        if !is_same_sender {
             return Err(refusal("the site's broker was revoked or replaced"));
         }
         if !self.sites.may_store(&held.site, message.subject()) {

@@ -48,6 +48,23 @@ fn at_a_store_a_subscriber_gets_the_values_whose_live_copies_it_has_missed_and_n
 }
 
 #[test]
+fn a_value_from_the_homes_table_hides_only_older_offers() {
+    let (mut line, _home, _site) = with_sessions(Interest::NONE);
+    line.pass(1_000);
+    let (mut reader, attempt) = line.attached(V5, Some("t/#"));
+    line.pass(1);
+    line.got(&mut reader);
+    let aged = |name, payload, age_ms| Box::new(Delivery { is_initial: false, age_ms, ..*value(&line, name, payload) });
+    tell(&reader, attempt, Event::Delivery(aged("t.a", "old", 20)));
+    tell(&reader, attempt, Event::Value(aged("t.a", "new", 10)));
+    tell(&reader, attempt, Event::Value(aged("t.b", "old", 400)));
+    tell(&reader, attempt, Event::Delivery(aged("t.b", "new", 10)));
+    assert_eq!(line.got(&mut reader), ["!t/a=old", "!t/b=new"]);
+    line.pass(500);
+    assert_eq!(line.got(&mut reader), ["!t/a=new"]);
+}
+
+#[test]
 fn elsewhere_a_subscriber_reads_twice_more_what_has_changed() {
     let (mut line, mut home) = Line::homed();
     let no_local = 0b100;

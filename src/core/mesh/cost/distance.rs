@@ -1,0 +1,69 @@
+//! Estimates the round trip of an idle path from samples that include queues.
+//!
+//! The estimate is the least of the latest samples. That hides a short delay, but not the standing queue of a flood. So a sample
+//! under load may only lower the estimate. Otherwise a flood would raise the cost of its own path, move to another path, and return.
+
+use std::collections::VecDeque;
+
+use crate::limits::{LINK_COST_MAX, LINK_COST_MICROS, LINK_RTTS};
+
+/// Shortest delay that counts as a queue, in microseconds. A quarter of the least round trip is added to it.
+const QUEUE_MICROS_MIN: u64 = 20_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Distance {
+    /// Latest samples of the present bridge, in microseconds. The first one is that of its handshake.
+    samples: VecDeque<u64>,
+    /// Latest sample as it was measured.
+    last_micros: u64,
+    /// Cost of the estimate. A new bridge keeps that of the last one, until it has enough samples.
+    cost: u32,
+}
+
+impl Distance {
+    /// Forgets the samples, because a new bridge may take another path.
+    pub(crate) fn restart(&mut self) {
+        self.samples.clear();
+        self.last_micros = 0;
+    }
+
+    pub(crate) fn add(&mut self, micros: u64, is_under_load: bool) {
+        self.last_micros = micros;
+        let sample = match self.least_micros() {
+            Some(least) if is_under_load => micros.min(least),
+            _ => micros,
+        };
+        if self.samples.len() >= LINK_RTTS {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(sample);
+
+        if self.is_measured()
+            && let Some(least) = self.least_micros()
+        {
+            self.cost = u32::try_from(least / LINK_COST_MICROS).unwrap_or(LINK_COST_MAX);
+        }
+    }
+
+    /// Returns true if there are enough samples. The first round trips of a busy machine take long.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.samples.len() >= LINK_RTTS / 2
+    }
+
+    pub(crate) const fn cost(&self) -> u32 {
+        self.cost
+    }
+
+    pub(crate) const fn last_micros(&self) -> u64 {
+        self.last_micros
+    }
+
+    /// Returns true if the latest sample is well above the estimate.
+    pub(crate) fn shows_queue(&self) -> bool {
+        self.least_micros().is_some_and(|least| self.last_micros.saturating_sub(least) > QUEUE_MICROS_MIN + least / 4)
+    }
+
+    fn least_micros(&self) -> Option<u64> {
+        self.samples.iter().copied().min()
+    }
+}

@@ -1,0 +1,176 @@
+//! Names the routes that the plan's rates, metrics and drains move. Round trips are unknown here, so they count as equal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::access::bundle::{Bundle, EdgeEntry};
+use glocal_core::mesh::cost::{StatedCost, planned_cost};
+use glocal_core::mesh::paths::cheapest_from;
+use glocal_core::mesh::reachability::edges_of;
+use glocal_core::name::{Label, NodeId, TenantId};
+
+use super::Work;
+use crate::words::{counted, join, some};
+
+/// Maximum number of routes that an apply names for each of its two comparisons. It counts the others.
+const NAMED_ROUTES_MAX: usize = 5;
+/// Maximum number of brokers with a choice of paths whose routes are compared. The work grows with its square.
+const COMPARED_BROKERS_MAX: usize = 200;
+/// Factor that makes one cost decide before another one. No path costs this much.
+const PRECEDENCE: u64 = 1 << 30;
+
+type Costs<'b> = BTreeMap<&'b Label, StatedCost>;
+
+/// A route between two brokers, before and after a change of the costs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Moved<'b> {
+    ends: [&'b NodeId; 2],
+    before: Vec<&'b Label>,
+    after: Vec<&'b Label>,
+}
+
+impl Work<'_> {
+    /// Names the routes that differ from those of the `last` bundle, and those that only the stated rates have moved.
+    pub(super) fn tell_of_costs(&mut self, last: Option<&Bundle>, next: &Bundle) {
+        let costs = costs_of(next);
+        let mut changed = BTreeMap::new();
+        if let Some(last) = last {
+            let mut before = costs.clone();
+            before.extend(costs_of(last));
+            changed = moved_routes(next, &before, &costs);
+            self.name_routes("this change moves", &changed, next, &costs);
+        }
+        let unrated = costs.iter().map(|(edge, cost)| (*edge, StatedCost { bits_per_s: None, ..*cost })).collect();
+        let mut by_rates = moved_routes(next, &unrated, &costs);
+        by_rates.retain(|route, _| changed.keys().all(|named| named.ends != route.ends));
+        self.name_routes("stated rates move", &by_rates, next, &costs);
+
+        if self.plan.nodes.iter().any(|node| node.is_drained) {
+            self.warn_of_drains();
+        }
+    }
+
+    fn name_routes(
+        &mut self,
+        cause: &str,
+        routes: &BTreeMap<Moved<'_>, Vec<&TenantId>>,
+        next: &Bundle,
+        costs: &Costs<'_>,
+    ) {
+        let mut named = 0;
+        for (Moved { ends: [one, other], before, after }, tenants) in routes {
+            let is_metered = |edge: &&Label| next.is_metered(edge);
+            let becomes_metered = after.iter().any(is_metered) && !before.iter().any(is_metered);
+            if named == NAMED_ROUTES_MAX && !becomes_metered {
+                continue;
+            }
+            let line = format!(
+                "{cause} the route of {} between {one} and {other} from {} to {}",
+                some(tenants.iter()),
+                join(before.iter()),
+                join(after.iter())
+            );
+            if becomes_metered {
+                self.warnings
+                    .push(format!("{line}, which is metered; metric = 10000 keeps a metered edge for outages"));
+                continue;
+            }
+            named += 1;
+            let has_rate = |edge: &&Label| costs.get(edge).is_some_and(|cost| cost.bits_per_s.is_some());
+            let unrated: Vec<_> = after.iter().filter(|edge| !has_rate(edge)).collect();
+            if before.iter().any(has_rate) && !unrated.is_empty() {
+                self.notes
+                    .push(format!("{line}; an edge without a stated rate counts as fast: {}", join(unrated.iter())));
+            } else {
+                self.notes.push(line);
+            }
+        }
+        if named == NAMED_ROUTES_MAX && routes.len() > named {
+            self.notes.push(format!("{cause} {} in all; 'glocal routes' shows them", counted(routes.len(), "route")));
+        }
+    }
+
+    fn warn_of_drains(&mut self) {
+        for (broker, tenants) in self.plan.splits() {
+            if self.plan.node(broker).is_some_and(|node| node.is_drained) {
+                let tenants = some(tenants.iter());
+                self.warnings
+                    .push(format!("{broker} is drained, but stays the only path of {tenants}; its stop splits them"));
+            }
+        }
+    }
+}
+
+fn costs_of(bundle: &Bundle) -> Costs<'_> {
+    let (traffic, lines) = (bundle.edge_traffic(), bundle.lines());
+    let edges = bundle.head().edges.iter();
+    edges.map(|edge| (&edge.name, planned_cost(&traffic, &lines, &edge.name, [&edge.a, &edge.b]))).collect()
+}
+
+/// Returns the routes that other costs move, each with its tenants.
+fn moved_routes<'b>(
+    bundle: &'b Bundle,
+    before: &Costs<'_>,
+    after: &Costs<'_>,
+) -> BTreeMap<Moved<'b>, Vec<&'b TenantId>> {
+    let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    if before == after {
+        return routes;
+    }
+    // Tenants with the same edges share one comparison.
+    let mut alike: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for section in bundle.sections() {
+        alike.entry((&section.edges, section.confined_regions())).or_default().push(section);
+    }
+    for ((_, confined), sections) in alike {
+        let Some(first) = sections.first() else { continue };
+        let edges = without_dead_ends(edges_of(bundle.head(), first).collect());
+        for route in compare(&edges, &confined, before, after) {
+            routes.entry(route).or_default().extend(sections.iter().map(|section| &section.tenant));
+        }
+    }
+    routes
+}
+
+/// Removes the trees that hang off the mesh. Routes have no choice there.
+fn without_dead_ends(mut edges: Vec<&EdgeEntry>) -> Vec<&EdgeEntry> {
+    loop {
+        let mut degrees: BTreeMap<&NodeId, usize> = BTreeMap::new();
+        for end in edges.iter().flat_map(|edge| [&edge.a, &edge.b]) {
+            *degrees.entry(end).or_default() += 1;
+        }
+        let count = edges.len();
+        edges.retain(|edge| [&edge.a, &edge.b].iter().all(|end| degrees.get(end).is_some_and(|degree| *degree > 1)));
+        if edges.len() == count {
+            return edges;
+        }
+    }
+}
+
+fn compare<'b>(
+    edges: &[&'b EdgeEntry],
+    confined: &BTreeSet<&Label>,
+    before: &Costs<'_>,
+    after: &Costs<'_>,
+) -> Vec<Moved<'b>> {
+    let cost = |costs: &Costs<'_>, edge: &Label| 1 + u64::from(costs.get(edge).map_or(0, StatedCost::sum));
+    let brokers: BTreeSet<&NodeId> = edges.iter().flat_map(|edge| [&edge.a, &edge.b]).collect();
+    let mut moved = Vec::new();
+    for &start in brokers.iter().take(COMPARED_BROKERS_MAX) {
+        // A confined region relays nothing, so only the routes that begin there use its edges.
+        let is_open = |end: &NodeId| end.region() == start.region() || !confined.contains(end.region());
+        let paths = |weight: &dyn Fn(&Label) -> u64| {
+            let usable = edges.iter().filter(|edge| is_open(&edge.a) && is_open(&edge.b));
+            cheapest_from(start, usable.map(|edge| (&edge.name, [&edge.a, &edge.b], weight(&edge.name))))
+        };
+        // Among the paths that were equally cheap, a broker may have taken the one that is costliest now.
+        let mut old = paths(&|edge| cost(before, edge) * PRECEDENCE - cost(after, edge));
+        for (end, new) in paths(&|edge| cost(after, edge)) {
+            let is_counted_here = start < end || confined.contains(start.region());
+            let Some(old) = old.remove(end).filter(|_| is_counted_here) else { continue };
+            if old.edges.iter().map(|edge| cost(after, edge)).sum::<u64>() > new.cost {
+                moved.push(Moved { ends: [start, end], before: old.edges, after: new.edges });
+            }
+        }
+    }
+    moved
+}

@@ -1,0 +1,189 @@
+//! Gathers what is wrong with the routes: penalised edges, tenants without a path, traffic on metered edges, and a drain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_core::limits::DRAIN_METRIC;
+use glocal_core::mesh::cost::{StatedCost, planned_cost};
+use glocal_core::mesh::edge::Edge;
+use glocal_core::mesh::paths::cheapest_from;
+use glocal_core::mesh::reachability::{Graph, brokers_of, edges_of};
+use glocal_core::name::NodeId;
+use glocal_core::tenant::Tenant;
+use glocal_engine::inquiry::reach::{Cut, Edges, cuts};
+
+use super::super::facts::{MeteredRoute, MissingPath, Routing};
+use super::View;
+use crate::control_queue::KnownEdge;
+use crate::limits::PROBLEM_CONNECTING_MS;
+use crate::ops::protocol::status::Drain;
+
+/// Maximum number of tenants whose paths one look explains. Each costs a search of the mesh.
+const EXPLAINED_TENANTS_MAX: usize = 32;
+/// Least unplanned cost of another broker's edge that is taken for a penalty. It equals a round trip of 250 ms.
+const PENALTY_MIN: u32 = 50;
+
+type ByName<'e> = BTreeMap<&'e str, &'e KnownEdge>;
+
+/// `reached` has the brokers to which any edges lead that are up.
+pub(super) fn routing(view: &View<'_>, edges: &[KnownEdge], reached: &BTreeSet<&str>) -> Routing {
+    let by_name: ByName<'_> = edges.iter().map(|edge| (edge.name.as_str(), edge)).collect();
+    let is_penalised = |edge: &&KnownEdge| edge.cost_parts.is_some_and(|parts| parts.penalty_left_s.is_some());
+    let suspects = view.shown_tenants().filter(|tenant| lacks_a_route(view, tenant, &by_name, reached));
+    let missing = suspects.take(EXPLAINED_TENANTS_MAX).flat_map(|tenant| missing_paths(view, tenant, edges, reached));
+    let own_edges = view.context.edges.list();
+    // The only edge of a site has no alternative.
+    let metered = own_edges.iter().filter(|status| own_edges.len() > 1 && status.edge().is_metered());
+    let metered = metered.filter(|status| has_other_edge(status.edge(), edges));
+    Routing {
+        penalised: edges.iter().filter(is_penalised).cloned().collect(),
+        missing_paths: missing.collect(),
+        metered_routes: metered.filter_map(|status| metered_route(view, status.edge(), &by_name)).collect(),
+        drain: drain(view, &by_name),
+    }
+}
+
+/// Returns true if a tenant has no route to an end of one of its edges, although that broker is in reach.
+fn lacks_a_route(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>, reached: &BTreeSet<&str>) -> bool {
+    let section = tenant.section();
+    let ends = section.edges.iter().filter_map(|name| edges.get(name.as_str())).flat_map(|edge| &edge.ends);
+    let mut in_reach = ends.filter(|end| reached.contains(end.as_str())).filter_map(|end| NodeId::parse(end).ok());
+    in_reach.any(|broker| !has_route(view, tenant, &broker))
+}
+
+fn has_route(view: &View<'_>, tenant: &Tenant, broker: &NodeId) -> bool {
+    let shared = &view.context.shared;
+    *broker == shared.node
+        || shared.brokers().index(broker).is_some_and(|index| tenant.table().routes().hop(index).is_some())
+}
+
+/// Returns the edges that keep a tenant from brokers that are in reach, and to which the plan gives it a path.
+fn missing_paths(view: &View<'_>, tenant: &Tenant, edges: &[KnownEdge], reached: &BTreeSet<&str>) -> Vec<MissingPath> {
+    let shared = &view.context.shared;
+    let head = view.trust.bundle().head();
+    let section = tenant.section();
+    let planned = &Graph::of_tenant(head, &section).reachable_from(&shared.node) & &brokers_of(head, &section);
+    let missing = planned.into_iter().filter(|broker| !has_route(view, tenant, broker)).map(ToString::to_string);
+    let missing: BTreeSet<String> = missing.filter(|broker| reached.contains(broker.as_str())).collect();
+    if missing.is_empty() {
+        return Vec::new();
+    }
+
+    let config = view.context.config();
+    let up = edges.iter().filter(|edge| edge.cost.is_some()).map(|edge| edge.name.clone()).collect();
+    let mut found = Vec::new();
+    for Cut { edge, is_down, is_confined, text, mut behind } in cuts(shared, tenant, Edges { head, up: &up }) {
+        behind.retain(|broker| missing.contains(broker));
+        if is_confined || behind.is_empty() || section.edges.iter().all(|name| name.as_str() != edge) {
+            continue;
+        }
+        let narrowed = config.edges.iter().filter(|own| !own.tenants.matches(tenant.id()));
+        let is_excluded_here = narrowed.chain(&config.disabled_edges).any(|own| own.name.as_str() == edge);
+        found.push(MissingPath {
+            tenant: tenant.id().to_string(),
+            brokers: behind,
+            edge,
+            cause: text,
+            is_down,
+            is_excluded_here,
+        });
+    }
+    found
+}
+
+/// Returns true if the peer of an edge has another edge that is up.
+fn has_other_edge(edge: &Edge, edges: &[KnownEdge]) -> bool {
+    let peer = edge.peer().to_string();
+    edges.iter().any(|other| other.cost.is_some() && other.name != edge.name().as_str() && other.ends.contains(&peer))
+}
+
+/// Returns a route that takes a metered edge, although an unmetered path is up. It prefers one that a change of costs has moved.
+fn metered_route(view: &View<'_>, edge: &Edge, edges: &ByName<'_>) -> Option<MeteredRoute> {
+    let peer = view.context.shared.brokers().index(edge.peer())?;
+    // Every route over an edge begins with the route to its peer.
+    let takes_edge =
+        |tenant: &&Tenant| tenant.table().routes().hop(peer).is_some_and(|hop| hop.edge.key() == edge.key());
+    let tenants = view.shown_tenants().filter(takes_edge).take(EXPLAINED_TENANTS_MAX);
+    let routes = tenants.flat_map(|tenant| metered_routes_of(view, tenant, edge, edges));
+    routes.min_by_key(|route| !route.is_displaced)
+}
+
+fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByName<'_>) -> Vec<MeteredRoute> {
+    let shared = &view.context.shared;
+    let section = tenant.section();
+    let (traffic, lines) = (section.edge_traffic(), section.lines());
+    let metered: BTreeSet<&str> = section.metered_edges().collect();
+    // Each unmetered edge that is up, with its present cost, and with the cost that it would have without surcharges.
+    let mut unmetered = Vec::new();
+    for entry in edges_of(view.trust.bundle().head(), &section).filter(|entry| !metered.contains(entry.name.as_str())) {
+        let Some(known @ KnownEdge { cost: Some(cost), .. }) = edges.get(entry.name.as_str()) else { continue };
+        let ends = [&entry.a, &entry.b];
+        let usual_cost = cost.saturating_sub(surcharge(known, planned_cost(&traffic, &lines, &entry.name, ends)));
+        unmetered.push((&entry.name, ends, u64::from(*cost), u64::from(usual_cost)));
+    }
+    let present = cheapest_from(&shared.node, unmetered.iter().map(|&(name, ends, cost, _)| (name, ends, cost)));
+    let usual = cheapest_from(&shared.node, unmetered.iter().map(|&(name, ends, _, cost)| (name, ends, cost)));
+
+    let table = tenant.table();
+    let mut found = Vec::new();
+    for ((target, present), usual) in present.into_iter().zip(usual.into_values()) {
+        let Some(hop) = shared.brokers().index(target).and_then(|index| table.routes().hop(index)) else { continue };
+        // A cheaper path that the tenant does not take is closed to it.
+        if hop.edge.key() != edge.key() || present.cost < u64::from(hop.cost) {
+            continue;
+        }
+        found.push(MeteredRoute {
+            tenant: tenant.id().to_string(),
+            edge: edge.name().to_string(),
+            unmetered: usual.edges.iter().map(ToString::to_string).collect(),
+            is_displaced: usual.cost < present.cost && usual.cost <= u64::from(hop.cost),
+        });
+    }
+    found
+}
+
+/// Returns the part of an edge's cost that is due to its rate, a penalty or a drain. Only its ends know that exactly.
+fn surcharge(edge: &KnownEdge, planned: StatedCost) -> u32 {
+    if let Some(parts) = edge.cost_parts
+        && parts.peer == 0
+    {
+        return parts.rate + parts.loss + parts.flapping + parts.drain;
+    }
+    let unplanned = edge.cost.unwrap_or(0).saturating_sub(1).saturating_sub(planned.metric);
+    if unplanned >= planned.rate() + PENALTY_MIN { unplanned } else { planned.rate().min(unplanned) }
+}
+
+/// Returns the state of this broker's drain, if the plan drains it.
+fn drain(view: &View<'_>, edges: &ByName<'_>) -> Option<Drain> {
+    let config = view.context.config();
+    let drained: Vec<_> = config.edges.iter().filter(|edge| edge.is_drained).collect();
+    if drained.is_empty() {
+        return None;
+    }
+    // After a start, an edge that is still connecting may be a tenant's only path.
+    let is_starting = view.now.as_millis() < PROBLEM_CONNECTING_MS;
+    let mut costs = drained.iter().map(|edge| edges.get(edge.name.as_str()).and_then(|known| known.cost));
+    let is_announced = costs.all(|cost| cost.map_or(!is_starting, |cost| cost >= DRAIN_METRIC));
+    let in_transit = view.shown_tenants().filter(|tenant| needs_this_broker(view, tenant, edges));
+    let in_transit: Vec<_> = in_transit.map(|tenant| tenant.id().to_string()).collect();
+    Some(Drain { may_stop: is_announced && in_transit.is_empty(), in_transit })
+}
+
+/// Returns true if two neighbours have no other path for a tenant that is up and not drained.
+fn needs_this_broker(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>) -> bool {
+    let own = &view.context.shared.node;
+    let section = tenant.section();
+    let mut neighbours = BTreeSet::new();
+    let mut others = Vec::new();
+    for edge in edges_of(view.trust.bundle().head(), &section) {
+        let Some(cost) = edges.get(edge.name.as_str()).and_then(|known| known.cost) else { continue };
+        if edge.a == *own || edge.b == *own {
+            neighbours.extend([&edge.a, &edge.b].into_iter().filter(|end| *end != own));
+        } else if cost < DRAIN_METRIC {
+            others.push([&edge.a, &edge.b]);
+        }
+    }
+    // A confined region relays nothing, so a path from there proves less.
+    let start = neighbours.iter().min_by_key(|broker| section.confined_region(broker.region()).is_some());
+    let graph = Graph::new(others).confining(&section.confined_regions());
+    start.is_some_and(|start| !neighbours.is_subset(&graph.reachable_from(start)))
+}
