@@ -10,7 +10,7 @@ MAINTAINER="${DEBFULLNAME:-The Glocal maintainers} <${DEBEMAIL:-maintainers@gloc
 
 # Prints the files of the manual, and the pages outside docs that it links to.
 manual_files() {
-    printf '%s\n' ./*.md .github/*.md certs/README.md mesh-configs/README.md src/*/*.md tests/README.md tests/*/README.md LICENSE
+    printf '%s\n' ./*.md .github/*.md certs/README.md mesh-configs/README.md src/*/*/*.md tests/README.md tests/*/README.md LICENSE
     find docs \( -name '.*' -o -name node_modules -o -name __pycache__ \) -prune -o -type f -print
 }
 

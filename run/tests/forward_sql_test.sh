@@ -101,7 +101,7 @@ fresh() {
 }
 
 # own_table [CLAUSE]: makes the table as a user would.
-own_table() { must 'the user makes the table' as_owner "$(<"$REPO/src/forward/database/table.sql") ${1:-}"; }
+own_table() { must 'the user makes the table' as_owner "$(<"$REPO/src/tools/forward/database/table.sql") ${1:-}"; }
 
 # has_unfinished STREAM COUNT: the forward's consumer has so many messages without an acknowledgement.
 has_unfinished() {

@@ -29,7 +29,7 @@ mod fabric;
 mod failover;
 #[cfg(test)]
 mod fairness;
-#[path = "../core/fake_link_crypto.rs"]
+#[path = "../logic/core/fake_link_crypto.rs"]
 mod fake_link_crypto;
 pub mod filters;
 mod forge;
@@ -48,7 +48,7 @@ mod truth;
 mod world;
 
 #[cfg(test)]
-#[path = "../pki/test_leaves.rs"]
+#[path = "../logic/pki/test_leaves.rs"]
 mod test_leaves;
 #[cfg(test)]
 mod tests;

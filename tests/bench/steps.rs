@@ -16,7 +16,7 @@ use glocal_engine::shared::Shared;
 use glocal_sim::load::{BATCH, Protocol, Rules, Shape, World};
 use glocal_sim::oracle::Violation;
 
-#[path = "../../src/pki/test_leaves.rs"]
+#[path = "../../src/logic/pki/test_leaves.rs"]
 mod test_leaves;
 
 /// Default number of messages in a case.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What a thief does who has the key and the certificate of region-a's broker. Needs aioquic (requirements.txt).
 
-It dials the global as that broker and speaks the protocol between brokers (src/wire/BRIDGES.md). End region-a's own broker first.
+It dials the global as that broker and speaks the protocol between brokers (src/logic/wire/BRIDGES.md). End region-a's own broker first.
 """
 
 import argparse

@@ -18,7 +18,7 @@ mod prerequisites;
 
 mod bench_cli;
 mod docs;
-#[path = "../../src/core/fixtures.rs"]
+#[path = "../../src/logic/core/fixtures.rs"]
 #[expect(dead_code, reason = "these tests need names only")]
 mod fixtures;
 mod fuzz_corpus;

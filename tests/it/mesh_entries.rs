@@ -140,16 +140,18 @@ fn every_entry_point_has_its_row() {
     assert_eq!(kinds, Control::KINDS, "a new control frame needs a row, and its test");
     let operations: Vec<&str> = OPERATIONS.iter().map(|(name, _)| *name).collect();
     assert_eq!(
-        words("src/core/policy.rs", "impl Sealed for super::", '{')
+        words("src/logic/core/policy.rs", "impl Sealed for super::", '{')
             .iter()
             .map(|w| w.trim_end().trim_end_matches("<'_>").to_owned())
             .collect::<BTreeSet<_>>(),
         set(&operations)
     );
-    assert_eq!(words("src/node/ops/protocol/request.rs", "(Some(\"", '"'), set(REQUESTS));
-    assert_eq!(words("src/node/ops/http.rs", ".route(\"", '"'), set(PAGES));
-    let machines: BTreeSet<String> =
-        crate::tidy::sources_of("src/engine/").iter().flat_map(|file| words(file, "impl Machine for ", ' ')).collect();
+    assert_eq!(words("src/broker/node/ops/protocol/request.rs", "(Some(\"", '"'), set(REQUESTS));
+    assert_eq!(words("src/broker/node/ops/http.rs", ".route(\"", '"'), set(PAGES));
+    let machines: BTreeSet<String> = crate::tidy::sources_of("src/logic/engine/")
+        .iter()
+        .flat_map(|file| words(file, "impl Machine for ", ' '))
+        .collect();
     assert_eq!(machines, set(MACHINES));
     let tests = every_test();
     for name in OPERATIONS.iter().flat_map(|(_, tests)| *tests) {

@@ -1,7 +1,7 @@
 import js from "@eslint/js";
 import globals from "globals";
 
-const PAGE = "src/node/ops/page/web/*.js";
+const PAGE = "src/broker/node/ops/page/web/*.js";
 
 export default [
   js.configs.recommended,

@@ -342,7 +342,7 @@ def make_cell_sample(binary, sample, readings):
 
 def save_frames(commit, sample):
     """Copies the example bytes, which the tests of the release compared with its encoders."""
-    for name, source in [("frames.txt", "src/wire/golden/v1.txt"), ("nats.txt", "src/wire/nats/golden.txt")]:
+    for name, source in [("frames.txt", "src/logic/wire/golden/v1.txt"), ("nats.txt", "src/logic/wire/nats/golden.txt")]:
         shown = subprocess.run(["git", "show", f"{commit}:{source}"], cwd=REPO, capture_output=True, check=True)
         (sample / name).write_bytes(shown.stdout)
 

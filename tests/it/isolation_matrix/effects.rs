@@ -292,7 +292,7 @@ async fn the_number_of_a_session_does_not_depend_on_other_tenants() {
 #[test]
 fn the_matrix_has_every_header_of_the_source() {
     let mut named = BTreeSet::new();
-    for folder in ["core", "wire", "engine", "stream", "node", "http", "client"] {
+    for folder in ["logic/core", "logic/wire", "logic/engine", "logic/stream", "broker/node", "broker/http", "client"] {
         collect_headers(&crate::tidy::root().join("src").join(folder), &mut named);
     }
     assert!(named.contains("nats-rollup") && named.contains("glocal-window"), "{named:?}");
@@ -320,7 +320,7 @@ fn collect_headers(path: &Path, named: &mut BTreeSet<String>) {
         return;
     }
     // Only HTTP spells headers in lower case. Elsewhere, such texts are names of programs and files.
-    let is_http = path.starts_with(crate::tidy::root().join("src/http"));
+    let is_http = path.starts_with(crate::tidy::root().join("src/broker/http"));
     let starts = ["Nats-", "Glocal-"].into_iter().chain(["\"nats-", "\"glocal-"].into_iter().filter(|_| is_http));
     let text = std::fs::read_to_string(path).unwrap();
     let production = text.split("#[cfg(test)]\nmod tests {").next().unwrap();

@@ -28,7 +28,9 @@ fn examples(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn example_bytes_are_only_added() {
     for release in releases().iter().filter(|release| *release != V0_1_EARLY) {
-        for (sample, today) in [("frames.txt", "src/wire/golden/v1.txt"), ("nats.txt", "src/wire/nats/golden.txt")] {
+        for (sample, today) in
+            [("frames.txt", "src/logic/wire/golden/v1.txt"), ("nats.txt", "src/logic/wire/nats/golden.txt")]
+        {
             let today = text(today).unwrap();
             for line in examples(&saved_text(release, sample)) {
                 assert!(today.lines().any(|kept| kept == line), "{release}: {line}");
@@ -39,7 +41,7 @@ fn example_bytes_are_only_added() {
 
 #[test]
 fn frames_of_the_first_release_decode_unless_they_are_retired() {
-    let today = text("src/wire/golden/v1.txt").unwrap();
+    let today = text("src/logic/wire/golden/v1.txt").unwrap();
     for line in examples(&saved_text(V0_1_EARLY, "frames.txt")) {
         let (name, hex) = line.split_once(' ').unwrap();
         let bytes = unhex(hex);

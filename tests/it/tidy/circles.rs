@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{report, scan};
 
 /// The parts of the keeper share one state, and call each other in both directions.
-const WITH_CIRCLES: &str = "stream";
+const WITH_CIRCLES: &str = "logic/stream";
 
 /// Place of a module in its crate, such as `["table", "leaf"]`; empty for `lib.rs`.
 type Module = Vec<String>;

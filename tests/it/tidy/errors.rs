@@ -4,7 +4,7 @@ use glocal_core::jetstream::StatusLine;
 
 use super::{report, scan};
 
-const CATALOGUE: &str = "src/core/jetstream/";
+const CATALOGUE: &str = "src/logic/core/jetstream/";
 
 /// Names of values that hold the text of an error.
 const TEXTS: &[&str] = &["error", "reason", "description", "message", "problem"];

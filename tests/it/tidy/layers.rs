@@ -9,27 +9,35 @@ use super::{report, root, scan, text};
 
 /// Each crate with its allowed dependencies in this workspace. Tests may depend on any crate that does not depend on theirs.
 const LAYERS: &[(&str, &str, &[&str])] = &[
-    ("src/core/", "glocal-core", &[]),
-    ("src/wire/", "glocal-wire", &["glocal-core"]),
-    ("src/pki/", "glocal-pki", &["glocal-core", "glocal-wire"]),
-    ("src/settings/", "glocal-settings", &["glocal-core"]),
-    ("src/files/", "glocal-files", &[]),
-    ("src/engine/", "glocal-engine", &["glocal-core", "glocal-wire"]),
+    ("src/logic/core/", "glocal-core", &[]),
+    ("src/logic/wire/", "glocal-wire", &["glocal-core"]),
+    ("src/logic/pki/", "glocal-pki", &["glocal-core", "glocal-wire"]),
+    ("src/logic/settings/", "glocal-settings", &["glocal-core"]),
+    ("src/io/files/", "glocal-files", &[]),
+    ("src/logic/engine/", "glocal-engine", &["glocal-core", "glocal-wire"]),
     ("src/client/", "glocal-client", &["glocal-core", "glocal-wire", "glocal-pki"]),
-    ("src/http/", "glocal-http", &["glocal-core", "glocal-client", "glocal-stream"]),
-    ("src/fabric/", "glocal-fabric", &["glocal-core", "glocal-wire", "glocal-pki", "glocal-settings", "glocal-files"]),
-    ("src/load/", "glocal-load", &["glocal-core", "glocal-wire", "glocal-client"]),
-    ("src/stream/", "glocal-stream", &["glocal-core"]),
-    ("src/migrate/", "glocal-migrate", &["glocal-core", "glocal-wire", "glocal-client", "glocal-stream"]),
-    ("src/store/", "glocal-store", &["glocal-core", "glocal-stream"]),
-    ("src/forward/", "glocal-forward", &["glocal-core", "glocal-wire", "glocal-pki", "glocal-client", "glocal-store"]),
+    ("src/broker/http/", "glocal-http", &["glocal-core", "glocal-client", "glocal-stream"]),
     (
-        "src/archive/",
+        "src/admin/fabric/",
+        "glocal-fabric",
+        &["glocal-core", "glocal-wire", "glocal-pki", "glocal-settings", "glocal-files"],
+    ),
+    ("src/tools/load/", "glocal-load", &["glocal-core", "glocal-wire", "glocal-client"]),
+    ("src/logic/stream/", "glocal-stream", &["glocal-core"]),
+    ("src/tools/migrate/", "glocal-migrate", &["glocal-core", "glocal-wire", "glocal-client", "glocal-stream"]),
+    ("src/broker/store/", "glocal-store", &["glocal-core", "glocal-stream"]),
+    (
+        "src/tools/forward/",
+        "glocal-forward",
+        &["glocal-core", "glocal-wire", "glocal-pki", "glocal-client", "glocal-store"],
+    ),
+    (
+        "src/tools/archive/",
         "glocal-archive",
         &["glocal-core", "glocal-pki", "glocal-files", "glocal-client", "glocal-migrate"],
     ),
     (
-        "src/proxy/",
+        "src/tools/proxy/",
         "glocal-proxy",
         &[
             "glocal-core",
@@ -43,7 +51,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
-        "src/node/",
+        "src/broker/node/",
         "glocal-node",
         &[
             "glocal-core",
@@ -60,7 +68,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ),
     ("src/enroll/", "glocal-enroll", &["glocal-core", "glocal-pki", "glocal-files", "glocal-client"]),
     (
-        "src/controller/",
+        "src/admin/controller/",
         "glocal-controller",
         &[
             "glocal-core",
@@ -74,7 +82,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
-        "src/backup/",
+        "src/tools/backup/",
         "glocal-backup",
         &[
             "glocal-core",
@@ -89,7 +97,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
-        "src/devices/",
+        "src/admin/devices/",
         "glocal-devices",
         &["glocal-core", "glocal-files", "glocal-client", "glocal-enroll", "glocal-fabric"],
     ),
@@ -174,17 +182,24 @@ const RESERVED: &[(&str, &[&str], &str)] = &[
 ];
 
 /// Crates without I/O, and the words that they must not contain outside tests.
-const WITHOUT_IO: &[&str] =
-    &["src/core/", "src/wire/", "src/pki/", "src/settings/", "src/engine/", "src/stream/", "src/sim/"];
+const WITHOUT_IO: &[&str] = &[
+    "src/logic/core/",
+    "src/logic/wire/",
+    "src/logic/pki/",
+    "src/logic/settings/",
+    "src/logic/engine/",
+    "src/logic/stream/",
+    "src/sim/",
+];
 const IO_WORDS: &[&str] =
     &["tokio", "quinn", "rustls", "Instant", "SystemTime", "rand", "getrandom", "RandomState", "println", "eprintln"];
 const IO_MODULES: &[&str] = &["fs", "net", "env", "thread", "process"];
 
 /// Exceptions, as a file or `file: word`, with the reason.
 const IO_ALLOWED: &[(&str, &str)] = &[
-    ("src/core/build.rs", "runs when the crate is compiled"),
-    ("src/pki/wrap.rs: rustls", "has HPKE, which aws-lc-rs lacks"),
-    ("src/pki/wrap.rs: rand", "secret keys must not come from a seed"),
+    ("src/logic/core/build.rs", "runs when the crate is compiled"),
+    ("src/logic/pki/wrap.rs: rustls", "has HPKE, which aws-lc-rs lacks"),
+    ("src/logic/pki/wrap.rs: rand", "secret keys must not come from a seed"),
     ("src/sim/build.rs", "runs when the crate is compiled"),
     ("src/sim/measure.rs", "the command's clock and gauge of memory: what the world is given as arguments"),
     ("src/sim/main.rs", "the command: reads arguments, prints verdicts, and times how fast seeds are tried"),
@@ -285,7 +300,7 @@ fn sessions_and_bridges_never_import_each_other() {
     let modules = |prefix: &str| -> BTreeSet<String> {
         sources
             .iter()
-            .filter_map(|s| s.file.strip_prefix("src/node/"))
+            .filter_map(|s| s.file.strip_prefix("src/broker/node/"))
             .filter(|f| f.starts_with(prefix))
             .filter_map(|f| f.split(['/', '.']).next().map(str::to_owned))
             .collect()
@@ -293,7 +308,7 @@ fn sessions_and_bridges_never_import_each_other() {
     let mut breaches = Vec::new();
     for (mine, theirs) in [("session", "bridge"), ("bridge", "session")] {
         let foreign = modules(theirs);
-        for source in sources.iter().filter(|s| s.file.starts_with(&format!("src/node/{mine}"))) {
+        for source in sources.iter().filter(|s| s.file.starts_with(&format!("src/broker/node/{mine}"))) {
             for module in &foreign {
                 for at in scan::places(&source.production, module) {
                     if names_module(&source.production, at, module) {
@@ -353,7 +368,7 @@ fn one_crypto_provider_and_one_bincode() {
 fn certificates_are_verified_in_one_crate() {
     let (mut breaches, mut crates) = (Vec::new(), BTreeSet::new());
     // The attacker in the demo is not a client of the mesh, and a nats-server has no certificate of the fabric.
-    let is_outside = |file: &str| file.starts_with("src/cli/demo/") || file.starts_with("src/migrate/server/");
+    let is_outside = |file: &str| file.starts_with("src/cli/demo/") || file.starts_with("src/tools/migrate/server/");
     for source in scan::sources().iter().filter(|source| !is_outside(&source.file)) {
         for word in ["with_root_certificates", "WebPkiClientVerifier", "WebPkiServerVerifier"] {
             let places = scan::places(&source.production, word);
@@ -363,7 +378,7 @@ fn certificates_are_verified_in_one_crate() {
             crates.extend(source.file.split('/').nth(1).map(str::to_owned));
         }
     }
-    report("certificates are verified in src/pki", &breaches);
+    report("certificates are verified in src/logic/pki", &breaches);
     assert_eq!(crates, BTreeSet::from(["pki".to_owned()]));
 }
 
@@ -394,10 +409,10 @@ fn early_data_and_tickets_are_off_wherever_tls_is_set_up() {
         }
     }
     report("early data and tickets are off", &breaches);
-    assert_eq!(servers, ["src/node/trust/tls.rs"]);
+    assert_eq!(servers, ["src/broker/node/trust/tls.rs"]);
     assert_eq!(
         clients,
-        ["src/client/tls.rs", "src/enroll/pin.rs", "src/migrate/server/tls.rs", "src/node/trust/tls.rs"]
+        ["src/client/tls.rs", "src/enroll/pin.rs", "src/tools/migrate/server/tls.rs", "src/broker/node/trust/tls.rs"]
     );
 }
 
@@ -418,19 +433,19 @@ fn every_quic_connection_has_windows_of_its_own() {
         }
     }
     report("windows of QUIC connections are set", &breaches);
-    assert_eq!(found, ["src/client/transport.rs", "src/node/trust/tls.rs"]);
+    assert_eq!(found, ["src/client/transport.rs", "src/broker/node/trust/tls.rs"]);
 }
 
 /// Case RB-66: no frame, bundle or configuration of a peer can make a broker run, load or fetch anything, because brokers have no
 /// code for this.
 #[test]
 fn brokers_run_and_load_nothing_by_name() {
-    let tools = ["src/cli/", "src/load/", "src/build.rs"];
+    let tools = ["src/cli/", "src/tools/load/", "src/build.rs"];
     let mut breaches = Vec::new();
     for source in scan::sources().iter().filter(|source| !tools.iter().any(|tool| source.file.starts_with(tool))) {
         for word in ["Command::new", "process::Command", "libloading", "dlopen", "reqwest", "typetag", "dyn Any"] {
             // quinn returns a connection's congestion controller only in this form.
-            let is_known = word == "dyn Any" && source.file == "src/node/net/congestion.rs";
+            let is_known = word == "dyn Any" && source.file == "src/broker/node/net/congestion.rs";
             let is_there = source.production.contains(word) && !is_known;
             breaches.extend(is_there.then(|| format!("{}: {word}", source.file)));
         }

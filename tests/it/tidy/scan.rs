@@ -274,9 +274,9 @@ mod tests {
         let sources = sources();
         let of = |file: &str| sources.iter().find(|s| s.file == file).unwrap_or_else(|| panic!("no {file}"));
         let has = |file: &str, word: &str| !places(&of(file).production, word).is_empty();
-        assert!(has("src/core/policy.rs", "authorize"));
+        assert!(has("src/logic/core/policy.rs", "authorize"));
         assert!(has("src/main.rs", "main"));
-        assert!(!has("src/core/policy/tests.rs", "fn"));
+        assert!(!has("src/logic/core/policy/tests.rs", "fn"));
         assert!(!has("tests/it/tidy/scan.rs", "fn"));
         let functions: usize = sources.iter().map(|source| places(&source.production, "fn").len()).sum();
         assert!(functions > 1000, "{functions}");

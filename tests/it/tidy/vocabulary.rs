@@ -1,6 +1,6 @@
 //! The test of non-interference must try every verb, setting and header that a store knows.
 //!
-//! The words are found by their form, so they may stand in any file of `src/stream` and `src/core`.
+//! The words are found by their form, so they may stand in any file of `src/logic/stream` and `src/logic/core`.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ const NOT_FOR_CLIENTS: [(&str, &str); 11] = [
 #[test]
 fn the_test_of_interference_has_every_verb_setting_and_header() {
     let mut sources = sources();
-    sources.retain(|source| source.file.starts_with("src/stream/") || source.file.starts_with("src/core/"));
+    sources.retain(|source| source.file.starts_with("src/logic/stream/") || source.file.starts_with("src/logic/core/"));
     let tried = tried();
     let has_verb = |verb: &str| tried.iter().any(|name| format!(".{name}.").contains(&format!(".{verb}.")));
     // A name that ends with `-` stands for a family.
@@ -88,7 +88,8 @@ fn verbs(source: &Source) -> Vec<String> {
     for (range, string) in source.strings() {
         let name = string.strip_prefix("$JS.");
         let tokens: Vec<_> = name.unwrap_or(string).split_terminator('.').collect();
-        let is_verb = source.file.starts_with("src/stream/keeper") && !tokens.is_empty() && tokens.iter().all(is_word);
+        let is_verb =
+            source.file.starts_with("src/logic/stream/keeper") && !tokens.is_empty() && tokens.iter().all(is_word);
         if name.is_some() || !is_verb {
             let words: Vec<_> = tokens.into_iter().take_while(is_word).collect();
             // Only the store writes below `$JS.EVENT.`.
@@ -116,7 +117,7 @@ fn settings(source: &Source) -> Vec<String> {
     let is_key =
         |string: &&str| string.strip_prefix("glocal.").is_some_and(|key| !key.is_empty() && !key.contains(' '));
     let mut settings: Vec<_> = source.strings().into_iter().map(|(_, string)| string).filter(is_key).collect();
-    if source.file.starts_with("src/stream/config") || source.file.starts_with("src/stream/keeper") {
+    if source.file.starts_with("src/logic/stream/config") || source.file.starts_with("src/logic/stream/keeper") {
         settings.extend(
             places(&source.production, "Deserialize").into_iter().flat_map(|at| fields(&source.production[at..])),
         );
@@ -159,8 +160,11 @@ fn words_would_be_found() {
         const A: [&str; 3] = ["NATS/1.0 409\r\nNats-New: 1", "$JS.API.NEW.{name}", "glocal.new"];
         fn f() { match tokens { ["STREAM", kind @ ("ONE" | "TWO"), _] | ["OTHER"] => {} } }
     "#;
-    let source =
-        Source { file: "src/stream/keeper/new.rs".into(), text: text.into(), production: super::scan::mask(text) };
+    let source = Source {
+        file: "src/logic/stream/keeper/new.rs".into(),
+        text: text.into(),
+        production: super::scan::mask(text),
+    };
     assert_eq!(verbs(&source), ["API.NEW", "STREAM", "STREAM.ONE", "STREAM.TWO", "OTHER"]);
     assert_eq!(settings(&source), ["glocal.new", "depth"]);
     assert_eq!(headers(&source), ["Nats-New"]);

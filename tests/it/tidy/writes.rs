@@ -8,14 +8,14 @@ const CALLS: &[&str] =
 
 /// Exceptions, as the beginning of a path, with the reason.
 const ALLOWED: &[(&str, &str)] = &[
-    ("src/files/", "is the durable write"),
-    ("src/store/", "has its own, whose order the tests of power cuts record"),
+    ("src/io/files/", "is the durable write"),
+    ("src/broker/store/", "has its own, whose order the tests of power cuts record"),
     ("src/enroll/file.rs", "overwrites a certificate that is mounted by itself, and so cannot be replaced"),
     ("src/cli/demo/", "a demo need not survive a crash"),
     ("src/cli/join/broker.rs", "makes an empty file as a lock"),
     ("src/cli/proxy.rs", "gives its URL to a script, perhaps through a pipe"),
-    ("src/archive/folder.rs", "writes below the descriptor of a directory, so that no link leads outside"),
-    ("src/archive/export/", "appends to files, so that an interrupted export can go on"),
+    ("src/tools/archive/folder.rs", "writes below the descriptor of a directory, so that no link leads outside"),
+    ("src/tools/archive/export/", "appends to files, so that an interrupted export can go on"),
     ("src/cli/message.rs", "signals readiness to a script, perhaps through a pipe"),
 ];
 
