@@ -254,7 +254,7 @@ part_star() {
 
 # shellcheck disable=SC2329
 part_cuts() {
-    GLOCAL_CUT_SECONDS=300 cargo test --workspace --test it mesh_cut_off::books -- --nocapture &&
+    GLOCAL_CUT_SECONDS=300 cargo test --workspace --test it mesh::messages::cut_off::books -- --nocapture &&
         GLOCAL_SIM_SEEDS=120 cargo test -p glocal-sim --lib tests::cuts -- --nocapture
 }
 
@@ -411,7 +411,7 @@ part_migrate() {
 
 # shellcheck disable=SC2329
 part_timing() {
-    GLOCAL_TIMING_TRIES=100000 cargo test --test it mesh_timing -- --nocapture
+    GLOCAL_TIMING_TRIES=100000 cargo test --test it mesh::attacks::timing -- --nocapture
 }
 
 # shellcheck disable=SC2329
@@ -419,11 +419,11 @@ part_modes() {
     local setting skipped name failed=0
     require_machine prlimit kill openssl python systemd-analyze curl jq faketime postgres || return 1
     # These tests choose a mode themselves, or compare the whole list of changes after a reload.
-    skipped=(mesh_cresco a_dialogue_is_polled_for the_largest_tenant_gives_way a_configuration_is_taken_as_a_whole
+    skipped=(mesh::operation::cresco a_dialogue_is_polled_for the_largest_tenant_gives_way a_configuration_is_taken_as_a_whole
         a_certificate_that_is_not_the_brokers_own)
     for name in "${skipped[@]}"; do set -- "$@" --skip "$name"; done
     for setting in transition strict; do
-        MESH_NAMING_MODE=$setting cargo test --test it mesh_ -- "$@" || failed=1
+        MESH_NAMING_MODE=$setting cargo test --test it mesh:: -- "$@" || failed=1
     done
     return "$failed"
 }
@@ -432,8 +432,8 @@ part_modes() {
 part_tunnels() {
     local script failed=0
     prepare prlimit kill openssl python curl jq || return 1
-    MESH_TRANSPORT=tcp GLOCAL_GUARDS_BUILD=1 cargo test --test it -- mesh_edges mesh_dedicated mesh_hostile mesh_half_dead mesh_memory \
-        mesh_delivery mesh_cases mesh_reload mesh_stolen_key mesh_versions _alone_stops_ || failed=1
+    MESH_TRANSPORT=tcp GLOCAL_GUARDS_BUILD=1 cargo test --test it -- mesh::bridges::edges mesh::bridges::dedicated mesh::attacks::hostile mesh::attacks::dedicated_hostile mesh::bridges::half_dead mesh::limits::memory \
+        mesh::messages::delivery mesh::messages::cases mesh::bundles::reload mesh::attacks::stolen_key mesh::bridges::versions _alone_stops_ || failed=1
     for script in dedicated_bridge sealed_tenant federation_ring federation_failover insider; do
         MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1
     done

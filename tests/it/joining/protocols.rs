@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::machine::{Hub, Machine};
-use crate::mesh_single_port::{is_session, is_tunnel};
+use crate::mesh::bridges::single_port::{is_session, is_tunnel};
 use crate::support::fabric::Credential;
 use crate::support::peer::{BRIDGE, NATIVE, server_name, tls};
 use crate::support::tunnel::TUNNEL;

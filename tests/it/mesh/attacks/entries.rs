@@ -37,7 +37,7 @@ enum Place {
     /// On a bridge's control stream. It belongs to no tenant, except for sections, which `a_section_crosses_only_edges_it_names`
     /// tests.
     Stream,
-    /// First frame on a tenant's own connection beside a bridge. `mesh_dedicated_hostile.rs` tests it for forbidden tenants.
+    /// First frame on a tenant's own connection beside a bridge. `mesh/attacks/dedicated_hostile.rs` tests it for forbidden tenants.
     Connection,
     /// In a lane, for that lane's tenant. Tested by [`lanes`].
     Lane,
@@ -324,7 +324,7 @@ fn listeners(at: &Listening) -> Vec<std::net::SocketAddr> {
     // WebSocket uses the same machine as TCP. `lanes` tests the bridge port, and the operators' port is not for tenants.
     // HTTP is a client of the native machine, and run/tests/http_test.sh tries each of its routes.
     // `isolation_matrix/devices.rs` and run/tests/mqtt_test.sh try the packets of MQTT.
-    // The single port passes native sessions to the same listener, and `mesh_single_port.rs` tries each of its protocols.
+    // The single port passes native sessions to the same listener, and `mesh/bridges/single_port.rs` tries each of its protocols.
     // The proxy for enrolment has no sessions, and run/tests/enroll_proxy_test.sh shows that it leads to none.
     let others = [*nats_ws, *http, *mqtt, *single, *enroll_proxy, Some(*bridge), *ops];
     assert!(others.iter().flatten().all(|other| other != native_tcp));

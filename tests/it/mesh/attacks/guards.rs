@@ -1,5 +1,5 @@
 //! Tests of single guards: an attack is refused with the guard, and succeeds without it. A test that passes in both cases would
-//! prove nothing. Only in the test build, `GLOCAL_GUARDS_BUILD=1 cargo test --test it mesh_guards`.
+//! prove nothing. Only in the test build, `GLOCAL_GUARDS_BUILD=1 cargo test --test it mesh::attacks::guards`.
 //!
 //! tier: complete
 

@@ -11,7 +11,7 @@ use glocal_node::config::Config;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
 use crate::fixtures::label;
-use crate::mesh_hostile_bundle::{attacked, head_of, refused, tell};
+use crate::mesh::attacks::hostile_bundle::{attacked, head_of, refused, tell};
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local};
 

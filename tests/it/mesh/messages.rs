@@ -1,0 +1,6 @@
+//! Delivery of messages across the mesh.
+
+mod cases;
+mod cut_off;
+mod delivery;
+mod withheld;

@@ -1,0 +1,5 @@
+//! Streams and buckets at a distant home.
+
+mod buckets;
+mod stream_commands;
+mod streams;
